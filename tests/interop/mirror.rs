@@ -48,3 +48,8 @@ fn verify_waits_for_the_quota_of_the_source() -> Result<()> {
 fn a_first_copy_may_take_longer_than_the_source_keeps_tombstones() -> Result<()> {
     through_relay("compacted")
 }
+
+#[test]
+fn jobs_that_may_be_repeated_block_a_promotion_until_their_start_is_chosen() -> Result<()> {
+    through_relay("repeated_jobs")
+}

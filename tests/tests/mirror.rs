@@ -1,5 +1,6 @@
 //! A Tidemark cluster as the standby of another. `.ci/long migration` mirrors a real Kafka.
 
+mod blockers;
 mod cutover;
 mod fail_back;
 
@@ -64,6 +65,21 @@ fn await_problem(cli: &Cli, words: &str) -> Result<()> {
 
 fn all(cli: &Cli, topic: &str) -> String {
     cli.done(&["consume", topic, "-e", "--timeout", "1m"]).text().to_owned()
+}
+
+/// The next record of a group that has an offset in `orders`. Reading it moves the group.
+fn next_of(cli: &Cli, group: &str) -> String {
+    cli.done(&["consume", "orders", "--group", group, "-n", "1"]).text().to_owned()
+}
+
+/// The offset of a group in the first partition that it has one for.
+fn committed(cli: &Cli, group: &str) -> Option<u64> {
+    let ran = cli.run(&["group", "lag", group, "-o", "json"]);
+    serde_json::from_str::<Value>(ran.text()).ok()?["partitions"][0]["committed"].as_u64()
+}
+
+fn may_write(cli: &Cli, user: &str) -> bool {
+    cli.run(&["user", "can", user, "write", "orders", "--token"]).text().starts_with("yes")
 }
 
 fn joined(ranges: &[Range<u64>]) -> String {
@@ -147,6 +163,33 @@ fn a_forced_promotion_reports_its_loss_and_the_old_source_is_not_overwritten() -
 }
 
 #[test]
+fn a_forced_promotion_raises_an_offset_that_a_trim_has_overtaken() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        old.done(&["topic", "create", "orders"]);
+        produce(&old, "orders", 0..100);
+        old.done(&["group", "seek", "trimming", "orders", "--to", "10", "--yes"]);
+        old.done(&["group", "seek", "ahead", "orders", "--to", "70", "--yes"]);
+        new.done(&["mirror", "start", "east"]);
+        let offsets = || [committed(&new, "trimming"), committed(&new, "ahead")];
+        eventually("the offsets", || Ok(offsets() == [Some(10), Some(70)]))?;
+        // The source is lost before the mirror reads the commit that goes with this trim.
+        old.done(&["topic", "trim", "orders", "--before", "40", "--yes"]);
+        let first = || new.run(&["consume", "orders", "-e", "-n", "1"]).text().to_owned();
+        eventually("the trim", || Ok(first() == records(40..41)))?;
+        east.kill(1)?;
+
+        let named = "which the promotion raises to it: \"trimming\"\n";
+        new.run(&["mirror", "promote", "east", "--force"]).exits(4).says(&["\"trimming\""]);
+        assert_eq!(offsets(), [Some(10), Some(70)]);
+        let forced = new.done(&["mirror", "promote", "east", "--force", "--yes"]);
+        assert!(forced.text().contains(named), "{}", forced.text());
+        assert_eq!(offsets(), [Some(40), Some(70)]);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_mirror_follows_new_topics_and_settings_and_keeps_a_topic_that_is_replaced() -> Result<()> {
     with_pair(1, |east, west| {
         let (old, new) = (east.cli(), west.cli());
@@ -159,6 +202,8 @@ fn a_mirror_follows_new_topics_and_settings_and_keeps_a_topic_that_is_replaced()
         old.done(&["topic", "alter", "shop-log", "--set", "cleanup_policy=compact", "--yes"]);
         let described = || new.run(&["topic", "describe", "shop-log"]).text().to_owned();
         eventually("the setting", || Ok(described().contains("compact")))?;
+        old.done(&["topic", "alter", "shop-log", "--set", "copy_to_bucket=false", "--yes"]);
+        eventually("the exclusion from the bucket", || Ok(described().contains("copy_to_bucket")))?;
         assert_eq!(new.done(&["topic", "list", "-o", "name"]).text(), "shop\nshop-log\n");
         new.run(&["topic", "trim", "shop", "--before", "5", "--yes"]).says(&["mirror"]);
 

@@ -68,8 +68,8 @@ pub use machine::{
     refusal::{leader_hint, not_controller},
 };
 pub use mirror::{
-    AccessPlan, ChangeMirror, Fences, FollowTopic, Reverted, SourceSetting, defaults_of_source,
-    facts as mirror_facts, is_mirrored_setting, settings_of_copy,
+    AccessPlan, ChangeMirror, ChangedSetting, Fences, FollowTopic, SourceSetting,
+    defaults_of_source, facts as mirror_facts, is_mirrored_setting, settings_of_copy,
 };
 pub use quorum::{
     Committed, Diverged, EntryId, LatestSnapshot, ProposeError, Quorum, QuorumAction, QuorumConfig,

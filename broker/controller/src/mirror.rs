@@ -16,9 +16,11 @@ use serde::{Deserialize, Serialize};
 use tidemark_protocol::{ErrorCode, Failure, TopicId, TopicPartition, messages::Quota};
 
 pub use self::{
-    access::{AccessPlan, Fences, Reverted},
+    access::{AccessPlan, Fences},
     decide::{ChangeMirror, FollowTopic},
-    settings::{SourceSetting, defaults_of_source, is_mirrored_setting, settings_of_copy},
+    settings::{
+        ChangedSetting, SourceSetting, defaults_of_source, is_mirrored_setting, settings_of_copy,
+    },
 };
 use crate::{
     access::AccessChange,
@@ -208,6 +210,11 @@ impl Image {
     /// Whether a topic of this name was deleted here after the mirror had promoted it.
     pub fn is_deleted_after_promotion(&self, mirror: &str, topic: &str) -> bool {
         self.mirrors.history.get(mirror).is_some_and(|it| it.deleted.contains(topic))
+    }
+
+    /// Whether the topic existed here before it became a copy. A `resync` makes it an ordinary copy.
+    pub fn is_adopted(&self, topic: TopicId) -> bool {
+        self.mirrors.facts.earlier_cleanup.contains_key(&topic)
     }
 
     /// Whether a copy may have records that its source lacks, because it has stopped, or was adopted and has

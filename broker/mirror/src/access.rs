@@ -1,46 +1,50 @@
 //! Copies a source's ACLs and quotas, and describes what a promotion leaves in effect.
 
+mod compare;
+mod names;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::{
-    AccessChange, AccessPlan, ChangeMirror, Fences, Image,
+    AccessChange, ChangeMirror, Fences, Image,
     access::{ANY, CHANGES_MAX, check_user_name},
     mirror_facts::covers,
     names::quote,
 };
 use tidemark_mirror_core::{
-    kafka::{DescribeAcls, DescribeQuotas, code},
+    kafka::{DescribeAcls, DescribeQuotas, ListUsers, Refusable, code},
     rights::Right,
+    verdict::{Finding, Kind},
 };
 use tidemark_node::inventory::State;
 use tidemark_protocol::{
-    Failure,
-    messages::{ANONYMOUS, Operation, Pattern, Permission, Quota, QuotaEntity, ResourceKind, Rule},
+    Failure, TimestampMs,
+    messages::{
+        ANONYMOUS, MirrorConfig, Operation, Permission, Quota, QuotaEntity, ResourceKind,
+        RestoredWrites, Rule,
+    },
 };
 
+pub(super) use self::compare::Writers;
+use self::names::NAMED_MAX;
 use crate::{
-    Mirrors, client::Client, connection::error_name, first_of, inventory, some_of, standby,
-    supervisor::Findings,
+    Mirrors, client::Client, connection::error_name, first_of, inventory, some_of, source::Source,
+    standby,
 };
-
-/// Most ACLs or quotas that a warning names. The operator may have to change each of them.
-const NAMED_MAX: usize = 50;
 
 /// What the source has, as far as it exists here.
 #[derive(Default)]
 struct SourceAccess {
     rules: BTreeSet<Rule>,
     quotas: BTreeMap<QuotaEntity, Quota>,
-    /// A problem keeps all ACLs from being copied.
-    findings: Findings,
+    /// The principals of DENY ACLs that do not exist here. They keep all ACLs from being copied.
+    unsupported_denials: BTreeSet<String>,
+    /// About the other ACLs and quotas that do not exist here.
+    findings: Vec<Finding>,
 }
 
-impl SourceAccess {
-    fn plan(&self, image: &Image, mirror: &str, client: &Client) -> AccessPlan {
-        let has_topic = |name: &str| client.cluster.topics.contains_key(name);
-        image.plan_access(mirror, (&self.rules, &self.quotas), has_topic)
-    }
-}
+const UNSUPPORTED: &str =
+    "name a principal type, resource or operation that Tidemark does not have";
 
 async fn read(client: &mut Client, image: &Image) -> Result<SourceAccess, String> {
     let hint = |why| {
@@ -60,17 +64,16 @@ async fn read(client: &mut Client, image: &Image) -> Result<SourceAccess, String
     let mut access = SourceAccess::default();
     if quotas.is_none() {
         let warning = "the source does not support DescribeClientQuotas, so quotas are not copied";
-        access.findings.warnings.push(warning.to_owned());
+        access.findings.push(Kind::Caveat.of_mirror(warning));
         // So that those copied earlier stay.
         access.quotas.extend(image.access().quotas.iter().map(|(it, quota)| (it.clone(), *quota)));
     }
-    let (mut allowing, mut denying, mut limits) =
-        (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    let (mut allowing, mut limits) = (BTreeSet::new(), BTreeSet::new());
     for acl in acls {
         match acl.rule().filter(|rule| AccessChange::AddRule(rule.clone()).is_valid()) {
             Some(rule) => access.rules.insert(rule),
             None if acl.is_allowing() => allowing.insert(quote(&acl.principal)),
-            None => denying.insert(quote(&acl.principal)),
+            None => access.unsupported_denials.insert(quote(&acl.principal)),
         };
     }
     for one in quotas.unwrap_or_default() {
@@ -80,73 +83,41 @@ async fn read(client: &mut Client, image: &Image) -> Result<SourceAccess, String
             access.quotas.insert(one.entity, one.quota);
         }
     }
-    let Findings { problems, warnings, .. } = &mut access.findings;
-    let unsupported = "name a principal type, resource or operation that Tidemark does not have";
-    if !denying.is_empty() {
-        let who = some_of(denying);
-        problems.push(format!(
-            "DENY ACLs of {who} {unsupported}; replace them at the source, or do without --access"
-        ));
-    }
     if !allowing.is_empty() {
-        warnings.push(format!("ACLs of {} {unsupported}, and are not copied", some_of(allowing)));
+        let text = format!("ACLs of {} {UNSUPPORTED}, and are not copied", some_of(allowing));
+        access.findings.push(Kind::Caveat.of_mirror(text));
     }
     if !limits.is_empty() {
-        warnings.push(format!("Tidemark has no quotas of the kind {}", some_of(limits)));
-    }
-    if !standby::offers_users(client).await? {
-        warnings.extend(missing_users(&access.rules, image));
+        let text = format!("Tidemark has no quotas of the kind {}", some_of(limits));
+        access.findings.push(Kind::Caveat.of_mirror(text));
     }
     Ok(access)
 }
 
-/// Names the principals with ACLs that have no password here.
-fn missing_users(rules: &BTreeSet<Rule>, image: &Image) -> impl Iterator<Item = String> {
-    let users = rules.iter().filter(|it| it.permission == Permission::Allow).map(|it| &*it.user);
+/// Names those of the source's principals that have no password here.
+fn missing_users(principals: &BTreeSet<String>, image: &Image) -> impl Iterator<Item = Finding> {
     // A certificate subject has a `=`.
     let may_need_password = |user: &&str| ![ANY, ANONYMOUS].contains(user) && !user.contains('=');
-    let missing =
-        users.filter(may_need_password).filter(|it| !image.access().users.contains_key(*it));
+    let users = principals.iter().map(String::as_str).filter(may_need_password);
+    let missing = users.filter(|it| !image.access().users.contains_key(*it));
     let (valid, invalid): (BTreeSet<_>, BTreeSet<_>) =
         missing.partition(|user| check_user_name(user).is_ok());
     let valid = (!valid.is_empty()).then(|| {
-        let users = first_of(NAMED_MAX, valid);
-        format!("passwords cannot be copied; `tidemark user create` those who use one: {users}")
+        format!(
+            "passwords cannot be copied without a Tidemark source and verified TLS; `tidemark user \
+             create` those who use one: {}",
+            first_of(NAMED_MAX, valid)
+        )
     });
     let invalid = (!invalid.is_empty()).then(|| {
         let users = first_of(NAMED_MAX, invalid.into_iter().map(quote));
         format!("these are not valid user names here, so they need a certificate, OAuth or another name: {users}")
     });
-    valid.into_iter().chain(invalid)
-}
-
-/// What `check` reports of a mirror that copies access.
-pub(super) async fn inspect(
-    client: &mut Client,
-    image: &Image,
-    mirror: &str,
-) -> Result<Findings, String> {
-    let source = read(client, image).await?;
-    let mut findings = source.findings.clone();
-    findings.warnings.extend(surprises(image, &source));
-    let plan = source.plan(image, mirror, client);
-    report_only_here(&plan, &Writers::default(), &mut findings);
-    report_skipped(&plan, &Writers::default(), &mut findings);
-    let denies_all = |it: &&Rule| {
-        (it.permission, it.user.as_str(), it.resource)
-            == (Permission::Deny, ANY, ResourceKind::Topic)
-            && matches!(it.operation, Operation::Write | Operation::All)
-    };
-    let denials: Vec<_> = source.rules.iter().filter(denies_all).cloned().collect();
-    if !denials.is_empty() && image.copied_access(mirror).is_none() {
-        let denials = rules(&denials);
-        findings.warnings.push(format!("these ACLs will deny all writes here too: {denials}"));
-    }
-    Ok(findings)
+    valid.into_iter().chain(invalid).map(|text| Kind::Caveat.of_mirror(text))
 }
 
 /// How access to the promoted topics will differ from that at the source.
-fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
+fn surprises(image: &Image, mirror: &str, source: &SourceAccess) -> Vec<Finding> {
     let mut warnings = Vec::new();
     if !source.rules.is_empty() && !image.access().enforced {
         warnings.push(
@@ -161,111 +132,198 @@ fn surprises(image: &Image, source: &SourceAccess) -> Vec<String> {
              ACLs for {ANONYMOUS}"
         ));
     }
-    warnings
+    let denies_all = |it: &&Rule| {
+        (it.permission, it.user.as_str(), it.resource)
+            == (Permission::Deny, ANY, ResourceKind::Topic)
+            && matches!(it.operation, Operation::Write | Operation::All)
+    };
+    let denials: Vec<_> = source.rules.iter().filter(denies_all).cloned().collect();
+    if !denials.is_empty() && image.copied_access(mirror).is_none() {
+        warnings
+            .push(format!("these ACLs will deny all writes here too: {}", names::rules(&denials)));
+    }
+    warnings.into_iter().map(|text| Kind::Caveat.of_mirror(text)).collect()
 }
 
-/// The users whose writes the operator wants restored, and the topics that are being promoted.
+/// What an inspection of access is for.
+pub(super) struct Purpose<'a> {
+    pub(super) mirror: &'a str,
+    pub(super) config: &'a MirrorConfig,
+    pub(super) writers: Writers<'a>,
+    /// Whether the topics are adopted, so that access is compared even if it is not copied.
+    pub(super) is_adopted: bool,
+    /// Whether an operator has asked, who is told more than `status` shows.
+    pub(super) is_command: bool,
+}
+
+/// How the ACLs and quotas differ from the source's.
 #[derive(Default)]
-pub(super) struct Writers<'a> {
-    pub(super) users: &'a [String],
-    pub(super) topics: BTreeSet<&'a str>,
+pub(super) struct Inspection {
+    pub(super) findings: Vec<Finding>,
+    /// What makes them follow the source.
+    changes: Vec<ChangeMirror>,
+    /// What a majority of the source's brokers must have before that.
+    unconfirmed: Option<SourceAccess>,
 }
 
-impl Writers<'_> {
-    /// Whether they need this ACL to produce. The source may restrict those because it is fenced.
-    fn need(&self, rule: &Rule) -> bool {
-        self.users.contains(&rule.user)
-            && (rule.resource == ResourceKind::TransactionalId || covers(rule, &self.topics))
-            && matches!(rule.operation, Operation::Write | Operation::Describe)
-    }
-}
-
-/// The source's changes that are not copied. Those that take a right away leave this cluster allowing more.
-fn report_skipped(plan: &AccessPlan, writers: &Writers<'_>, findings: &mut Findings) {
-    let warning = |all: &[&AccessChange]| {
-        (!all.is_empty()).then(|| {
-            format!(
-                "these differences from the source are not copied, because applications that write \
-                 here may depend on them: {}",
-                first_of(NAMED_MAX, all.iter().copied().map(change))
-            )
-        })
-    };
-    let restricts = |it: &&AccessChange| it.restricted_rule().is_some_and(|it| !writers.need(it));
-    let (restricting, others): (Vec<_>, Vec<_>) = plan.skipped.iter().partition(restricts);
-    findings.warnings.extend(warning(&others));
-    if let Some(warning) = warning(&restricting) {
-        findings.add_local_access(warning);
-    }
-}
-
-/// The ACLs and quotas that do not follow the source. `status` has them too, for a forced promotion.
-fn report_only_here(plan: &AccessPlan, writers: &Writers<'_>, findings: &mut Findings) {
-    let warning = |all: &[Rule]| {
-        (!all.is_empty()).then(|| format!(
-            "the source lacks these ACLs of this cluster, which stay in effect; remove any that were \
-             revoked there: {}",
-            rules(all)
-        ))
-    };
-    let (named, others): (Vec<_>, Vec<_>) =
-        plan.local_rules.iter().cloned().partition(|rule| writers.need(rule));
-    findings.warnings.extend(warning(&named));
-    if let Some(warning) = warning(&others) {
-        findings.add_local_access(warning);
-    }
-    if !plan.local_quotas.is_empty() {
-        findings.warnings.push(format!(
-            "the source lacks or has changed these quotas of this cluster, which stay in effect; \
-             remove one to have it copied: {}",
-            first_of(NAMED_MAX, plan.local_quotas.iter().map(entity))
-        ));
-    }
-}
-
-/// Does nothing unless the mirror copies access. Returns the warnings that matter at a promotion.
-pub(super) async fn copy(
-    mirrors: &Mirrors,
-    mirror: &str,
+/// It changes nothing.
+pub(super) async fn inspect(
     client: &mut Client,
-    writers: &Writers<'_>,
-    findings: &mut Findings,
-) -> Result<Vec<String>, String> {
-    let image = mirrors.node.image();
-    if !image.mirror(mirror).is_some_and(|it| inventory::is_copied(State::Acls, &it.config)) {
-        return Ok(Vec::new());
+    image: &Image,
+    purpose: &Purpose<'_>,
+) -> Result<Inspection, String> {
+    let Purpose { mirror, config, writers, is_adopted, is_command } = purpose;
+    if !inventory::is_copied(State::Acls, config) {
+        let findings =
+            if *is_adopted { compare_only(client, image, purpose).await } else { Vec::new() };
+        return Ok(Inspection { findings, ..Inspection::default() });
     }
-    let source = read(client, &image).await?;
-    findings.warnings.extend_from_slice(&source.findings.warnings);
-    if !source.findings.problems.is_empty() {
-        findings.problems.extend(source.findings.problems);
-        return Ok(Vec::new());
+    let source = read(client, image).await?;
+    let mut findings = source.findings.clone();
+    if !standby::offers_users(client).await? {
+        let allowing = source.rules.iter().filter(|it| it.permission == Permission::Allow);
+        let mut principals: BTreeSet<_> = allowing.map(|it| it.user.clone()).collect();
+        if *is_command {
+            let listed = client.call_optional(Refusable::new(ListUsers)).await?;
+            principals.extend(listed.into_iter().flatten().flatten());
+        }
+        findings.extend(missing_users(&principals, image));
     }
-    let plan = source.plan(&image, mirror, client);
-    report_only_here(&plan, writers, findings);
-    report_skipped(&plan, writers, findings);
+    if *is_command {
+        findings.extend(surprises(image, mirror, &source));
+    }
+    if !source.unsupported_denials.is_empty() {
+        findings.push(Kind::Uncopyable.of_mirror(format!(
+            "DENY ACLs of {} {UNSUPPORTED}; replace them at the source, or do without --access",
+            some_of(&source.unsupported_denials)
+        )));
+        return Ok(Inspection { findings, ..Inspection::default() });
+    }
+    // The topics of the command are copies, or become ones.
+    let has_moved =
+        |it: &str| client.cluster.topics.contains_key(it) && !writers.topics.contains(it);
+    let plan = image.plan_access(mirror, (&source.rules, &source.quotas), has_moved);
+    findings.extend(compare::differences(&plan, true, writers));
     // The first copy has the source's existing DENY ACLs, which are no fence. A source that allows
     // nothing explicitly had no ACLs to copy before its fence.
     let is_first = image.copied_access(mirror).is_none()
         && source.rules.iter().any(|it| it.permission == Permission::Allow);
-    if !plan.changes.is_empty() && !is_first {
-        let has_same = async |mut client: Client| {
-            let other = read(&mut client, &image).await?;
-            Ok(other.rules == source.rules && other.quotas == source.quotas)
-        };
-        client.confirm("ACLs and quotas", has_same).await?;
-    }
-    for some in plan.changes.chunks(CHANGES_MAX) {
-        let (mirror, changes) = (mirror.to_owned(), some.to_vec());
-        let change = if is_first {
+    let change = |some: &[AccessChange]| {
+        let (mirror, changes) = ((*mirror).to_owned(), some.to_vec());
+        if is_first {
             ChangeMirror::Access { mirror, changes }
         } else {
-            ChangeMirror::FollowAccess { mirror, changes, now_ms: mirrors.node.clock.wall_ms() }
-        };
-        let failed = |failure| format!("cannot store the source's ACLs and quotas: {failure}");
-        mirrors.submit(change).await.map_err(failed)?;
+            ChangeMirror::FollowAccess { mirror, changes, now_ms: client.node.clock.wall_ms() }
+        }
+    };
+    let changes: Vec<_> = plan.changes.chunks(CHANGES_MAX).map(change).collect();
+    let unconfirmed = (!changes.is_empty() && !is_first).then_some(source);
+    Ok(Inspection { findings, changes, unconfirmed })
+}
+
+/// For a mirror that does not copy access.
+async fn compare_only(client: &mut Client, image: &Image, purpose: &Purpose<'_>) -> Vec<Finding> {
+    let uncompared = |why| {
+        Kind::LocalAccess.of_mirror(format!("the ACLs cannot be compared with the source's: {why}"))
+    };
+    let source = match read(client, image).await {
+        Ok(source) => source,
+        Err(why) => return vec![uncompared(why)],
+    };
+    let mut plan = image.plan_access(purpose.mirror, (&source.rules, &source.quotas), |_| false);
+    // A rule that was revoked here too is no difference.
+    let rules = &image.access().rules;
+    plan.changes.retain(|it| !matches!(it, AccessChange::RemoveRule(it) if !rules.contains(it)));
+    let mut findings = compare::differences(&plan, false, &purpose.writers);
+    if !source.unsupported_denials.is_empty() {
+        let who = some_of(source.unsupported_denials);
+        findings.push(uncompared(format!("DENY ACLs of {who} {UNSUPPORTED}")));
     }
-    Ok(surprises(&image, &source))
+    findings
+}
+
+impl Inspection {
+    /// Makes the ACLs and quotas follow the source.
+    pub(super) async fn store(&self, mirrors: &Mirrors, client: &mut Client) -> Result<(), String> {
+        if let Some(source) = &self.unconfirmed {
+            let image = mirrors.node.image();
+            let has_same = async |mut client: Client| {
+                let other = read(&mut client, &image).await?;
+                Ok(other.rules == source.rules && other.quotas == source.quotas)
+            };
+            client.confirm("ACLs and quotas", has_same).await?;
+        }
+        for change in &self.changes {
+            let failed = |failure| format!("cannot store the source's ACLs and quotas: {failure}");
+            mirrors.submit(change.clone()).await.map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    /// The metadata as it would be after [`Self::store`], for a dry run.
+    pub(super) fn preview(&self, image: &Image) -> Image {
+        // A mirror that does not exist yet has no restrictions to revert.
+        let apply = |image: Image, change| image.with_mirror_change(change).unwrap_or(image);
+        self.changes.iter().fold(image.clone(), apply)
+    }
+}
+
+/// One of the supervisor's rounds. It does nothing unless the mirror copies access.
+pub(super) async fn follow(
+    mirrors: &Mirrors,
+    mirror: &str,
+    client: &mut Client,
+) -> Result<Vec<Finding>, String> {
+    let (image, writers) = (mirrors.node.image(), Writers::default());
+    let config = &image.require_mirror(mirror).map_err(|failure| failure.message)?.config;
+    let purpose = Purpose { mirror, config, writers, is_adopted: false, is_command: false };
+    let inspection = inspect(client, &image, &purpose).await?;
+    inspection.store(mirrors, client).await?;
+    Ok(inspection.findings)
+}
+
+/// The source's recent restrictions of writes to these topics, and what their promotion does about them.
+pub(super) fn restrictions(
+    image: &Image,
+    mirror: &str,
+    topics: &BTreeSet<&str>,
+    choice: &RestoredWrites,
+    now_ms: TimestampMs,
+) -> (Fences, Vec<Finding>) {
+    let fences = image.restrictions(mirror, topics, choice.users(), now_ms);
+    let may_write = |user: &str| {
+        image.access().rules.iter().any(|it| {
+            (it.permission, it.user.as_str()) == (Permission::Allow, user)
+                && matches!(it.operation, Operation::Write | Operation::All)
+                && covers(&it, topics)
+        })
+    };
+    let findings = compare::restrictions(&fences, choice, may_write);
+    (fences, findings)
+}
+
+/// Whether the copies would be open to everybody, although the source's topics may not be.
+pub(super) async fn exposure(
+    client: &mut Client,
+    image: &Image,
+) -> Result<Option<Finding>, String> {
+    if image.access().enforced {
+        return Ok(None);
+    }
+    let protection = if Source::read(&client.node, &client.origin.name).await?.has_login() {
+        "has a login"
+    } else {
+        match client.call_optional(Refusable::new(DescribeAcls)).await {
+            Ok(Some(Ok(acls))) if !acls.is_empty() => "has ACLs",
+            Ok(Some(Err(code::CLUSTER_AUTHORIZATION_FAILED))) => "has ACLs",
+            Ok(None | Some(Ok(_))) => return Ok(None),
+            Ok(Some(Err(_))) | Err(_) => "does not tell whether it has ACLs",
+        }
+    };
+    Ok(Some(Kind::OpenCluster.of_mirror(format!(
+        "the source {protection}, but this cluster enforces no ACLs, so everybody who reaches it can read \
+         the copies"
+    ))))
 }
 
 /// Makes the ACLs and quotas that equal the source's follow it from now on. After a promotion both
@@ -280,7 +338,7 @@ pub(super) async fn adopt(
         return Ok(());
     }
     // Only the first copy takes the source's DENY ACLs for permanent ones.
-    copy(mirrors, name, client, &Writers::default(), &mut Findings::default()).await?;
+    follow(mirrors, name, client).await?;
     let SourceAccess { rules, quotas, .. } = read(client, &image).await?;
     let quotas = quotas.into_iter().map(|(entity, quota)| AccessChange::SetQuota { entity, quota });
     let all: Vec<_> = rules.into_iter().map(AccessChange::AddRule).chain(quotas).collect();
@@ -304,73 +362,7 @@ pub(crate) async fn remove(mirrors: &Mirrors, name: &str) -> Result<Option<Strin
         mirrors.submit(ChangeMirror::Access { mirror: mirror(), changes: some.to_vec() }).await?;
     }
     Ok((!plan.skipped.is_empty()).then(|| {
-        let kept = first_of(NAMED_MAX, plan.skipped.iter().map(subject));
+        let kept = first_of(NAMED_MAX, plan.skipped.iter().map(names::subject));
         format!("these stay, because promoted topics may need them: {kept}")
     }))
-}
-
-/// What a promotion does about the source's restrictions of writes.
-pub(super) fn describe_fences(fences: &Fences) -> impl Iterator<Item = String> {
-    let changes = |all: &[Rule]| {
-        let verb = |it: &Rule| if it.permission == Permission::Allow { "removed" } else { "added" };
-        first_of(NAMED_MAX, all.iter().map(|it| format!("{} {}", verb(it), rule(it))))
-    };
-    let reverted = (!fences.reverted.is_empty()).then(|| {
-        format!(
-            "the promotion reverts these recent changes at the source, so that producers can write \
-             here; repeat any that were meant as revocations: {}",
-            changes(&fences.reverted)
-        )
-    });
-    let kept = (!fences.kept.is_empty()).then(|| {
-        format!(
-            "these recent changes at the source stay in effect after the promotion; revert any that \
-             were meant to fence it: {}",
-            changes(&fences.kept)
-        )
-    });
-    let denials = (!fences.denials.is_empty()).then(|| {
-        format!("these ACLs deny writes after the promotion too: {}", rules(&fences.denials))
-    });
-    reverted.into_iter().chain(kept).chain(denials)
-}
-
-/// Such as `allow "shop" write topic "orders*"`.
-fn rule(rule: &Rule) -> String {
-    let permission = if rule.permission == Permission::Allow { "allow" } else { "deny" };
-    let star = if rule.pattern == Pattern::Prefixed { "*" } else { "" };
-    let host = if rule.host == ANY { String::new() } else { format!(" from {}", rule.host) };
-    let (operation, resource) = (rule.operation.name(), rule.resource.name());
-    let (user, name) = (quote(&rule.user), quote(&format!("{}{star}", rule.name)));
-    format!("{permission} {user} {operation} {resource} {name}{host}")
-}
-
-fn rules(all: &[Rule]) -> String {
-    first_of(NAMED_MAX, all.iter().map(rule))
-}
-
-fn entity(entity: &QuotaEntity) -> String {
-    let parts = [("user", &entity.user), ("client id", &entity.client_id), ("IP", &entity.ip)];
-    let part = |(kind, name): (&str, &Option<String>)| match name.as_deref()? {
-        "" => Some(format!("the default {kind}")),
-        name => Some(format!("{kind} {}", quote(name))),
-    };
-    parts.into_iter().filter_map(part).collect::<Vec<_>>().join(" with ")
-}
-
-fn subject(change: &AccessChange) -> String {
-    match change {
-        AccessChange::AddRule(it) | AccessChange::RemoveRule(it) => rule(it),
-        AccessChange::SetQuota { entity: it, .. } => format!("the quota of {}", entity(it)),
-        other => unreachable!("a plan has only ACLs and quotas, not {other:?}"),
-    }
-}
-
-fn change(change: &AccessChange) -> String {
-    let place = match change {
-        AccessChange::AddRule(_) => " (only there)",
-        AccessChange::RemoveRule(_) => " (only here)",
-        _ => "",
-    };
-    subject(change) + place
 }

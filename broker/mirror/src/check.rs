@@ -3,11 +3,12 @@
 mod adoption;
 mod fail_back;
 mod options;
+mod replacement;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc, time::Duration};
 
 use tidemark_controller::{
-    CLUSTER_PARTITIONS_MAX, ChangeMirror, Image,
+    CLUSTER_PARTITIONS_MAX, ChangeMirror, ChangedSetting, Image, Topic,
     names::{check_topic_name, quote},
     settings,
 };
@@ -18,25 +19,29 @@ use tidemark_mirror_core::{
     },
     parse,
     rights::Right,
+    verdict::{Command, Finding, Invocation, Kind},
 };
 use tidemark_node::coordinators::topics::{GROUPS, ensure};
 use tidemark_protocol::{
     ErrorCode, Failure, PartitionIndex,
     limits::{BATCH_BYTES_MAX, REQUEST_PARTITIONS_MAX},
-    messages::{ChangeMirrorResponse, MirrorConfig, MirrorTopic},
+    messages::{
+        ChangeMirrorResponse, MirrorConfig, MirrorTopic, MirrorWaiver, PromotionOptions,
+        TopicSettings,
+    },
     wildcard,
 };
 use tokio::time::Instant;
 
+pub(crate) use self::fail_back::promoted_at_source;
 use crate::{
-    Mirrors, access,
+    Mirrors,
+    access::{self, Purpose, Writers},
     client::{Client, Origin, wanted},
-    fetch, inventory, offsets,
-    progress::{gather, halted},
-    some_of,
-    standby::{self, Part},
+    fetch, findings, inventory, offsets, some_of,
+    standby::{self, Part, Scope},
     stored::{hidden, sizes},
-    topics,
+    topics::{self, Pass},
 };
 
 /// How long the first batches of topics are sampled for.
@@ -67,243 +72,219 @@ const OWN_SETTINGS: &[&str] = &[
 ];
 
 type Key = (Arc<str>, PartitionIndex);
-/// Names, by what was found about them.
-type Named = BTreeMap<String, Vec<String>>;
+
+/// What `check`, `start`, `alter` or `failback` asks for.
+pub(crate) struct Request<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) config: MirrorConfig,
+    /// Whether existing topics become copies.
+    pub(crate) adopts: bool,
+    /// Whether they may only do so if the source has promoted its copies of them.
+    pub(crate) is_fail_back: bool,
+    /// The promotion that follows a fail-back, if that is to be judged too.
+    pub(crate) promotion: Option<PromotionOptions>,
+    pub(crate) is_dry: bool,
+    pub(crate) waivers: Vec<MirrorWaiver>,
+}
 
 struct Check<'a> {
     mirrors: &'a Mirrors,
+    request: Request<'a>,
     client: Client,
     image: Arc<Image>,
     topics: BTreeMap<Arc<str>, MirrorTopic>,
     partitions: Vec<(Key, i32, Wanted)>,
-    blockers: Named,
-    warnings: Named,
-    /// Warnings that need no action.
-    notes: Named,
+    findings: Vec<Finding>,
     response: ChangeMirrorResponse,
     /// The source's schemas.
     catalog: Catalog,
-    /// How this cluster may allow more than the source.
-    local_access: Vec<String>,
 }
 
-/// What becomes of the topics that exist in both clusters.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Existing {
-    Refused,
-    Adopted,
-    /// They are adopted if the source has promoted its copies of them.
-    FailedBack,
-}
-
-/// With `starts`, also starts the mirror unless something blocks that.
+/// Unless it is a dry run or something blocks that, it also starts the mirror.
 pub(crate) async fn check(
     mirrors: &Mirrors,
-    name: &str,
-    mut config: MirrorConfig,
-    existing: Existing,
-    starts: bool,
+    mut request: Request<'_>,
 ) -> Result<ChangeMirrorResponse, Failure> {
-    let (node, image, adopts) =
-        (&mirrors.node, mirrors.node.image(), existing != Existing::Refused);
-    let cluster_id = image.mirror(name).map(|mirror| mirror.cluster_id.clone());
-    let client = mirrors.client(name, Origin { name: config.source.clone(), cluster_id });
-    let (topics, partitions, blockers, warnings, notes, response, catalog) = Default::default();
-    let mut check = Check {
-        mirrors,
-        client,
-        image,
-        topics,
-        partitions,
-        blockers,
-        warnings,
-        notes,
-        response,
-        catalog,
-        local_access: Vec::new(),
-    };
-    let inspecting = async {
-        crate::source::refusal(node, &config.source).await.map_or(Ok(()), Err)?;
-        check.inspect_source().await?;
-        if existing == Existing::FailedBack {
-            check.inspect_fail_back(name, &mut config).await?;
-        }
-        check.inspect(name, &config, adopts).await
-    };
-    if let Err(problem) = Box::pin(inspecting).await {
-        check.response.blockers.push(problem);
+    let (node, image) = (&mirrors.node, mirrors.node.image());
+    let cluster_id = image.mirror(request.name).map(|mirror| mirror.cluster_id.clone());
+    let client =
+        mirrors.client(request.name, Origin { name: request.config.source.clone(), cluster_id });
+    if !request.adopts {
+        // In a migration, users and ACLs are meant to be created here.
+        request.waivers.push(MirrorWaiver::LocalAccess);
     }
-    if existing == Existing::FailedBack {
-        warn_of_local_access(std::mem::take(&mut check.local_access), &mut check.response.warnings);
+    let findings = crate::source::warnings(node, &request.config.source).await;
+    let findings = findings.into_iter().map(|text| Kind::Caveat.of_mirror(text)).collect();
+    let (topics, partitions, response, catalog) = Default::default();
+    let mut check =
+        Check { mirrors, request, client, image, topics, partitions, findings, response, catalog };
+    if let Err(why) = Box::pin(check.inspect()).await {
+        check.findings.push(Kind::Unavailable.of_mirror(why));
     }
-    check.response.grants = crate::source::grants(&mut check.client).await;
-    check.response.warnings.splice(..0, crate::source::warnings(node, &config.source).await);
-    let Check { mut client, topics, blockers, warnings, notes, mut response, catalog, .. } = check;
-    let describe = |(why, names): (String, Vec<String>)| format!("{}: {why}", some_of(names));
-    response.blockers.extend(blockers.into_iter().map(describe));
-    response.warnings.extend(warnings.into_iter().map(describe));
-    response.add_notes(notes.into_iter().map(describe));
+    let Check { request, mut client, topics, findings, mut response, catalog, .. } = check;
+    let command = if request.promotion.is_some() { Command::FailBack } else { Command::Start };
+    let invocation = Invocation { command, topics: &[], waivers: &request.waivers };
+    invocation.judge(&findings).write_to(&mut response);
+    response.grants = crate::source::grants(&mut client).await;
     response.topics = topics.into_values().take(REQUEST_PARTITIONS_MAX).collect();
-    if starts && response.blockers.is_empty() {
-        ensure(node, GROUPS, tidemark_node::TIMEOUT_MS_MAX).await?;
-        standby::reserve_ids(mirrors, &catalog).await?;
-        let (mirror, cluster_id) = (name.to_owned(), response.cluster_id.clone());
-        mirrors
-            .submit(ChangeMirror::Start {
-                mirror,
-                config,
-                cluster_id,
-                now_ms: node.clock.wall_ms(),
-            })
-            .await?;
-        let followed = Box::pin(topics::follow(mirrors, name, &mut client, adopts)).await;
-        let mut problems = followed.map_or_else(|problem| vec![problem], |it| it.problems);
-        if adopts {
-            problems.extend(Box::pin(access::adopt(mirrors, name, &mut client)).await.err());
-            // So that users are marked as copies before the source changes one. Later rounds report failures.
-            drop(Box::pin(standby::follow(mirrors, name, &mut client, Part::Definitions)).await);
-        }
-        if let Some(problem) = problems.first() {
-            let message = format!("the mirror has started, but: {problem}; run the command again");
-            return Err(Failure::new(ErrorCode::NotReady, message));
-        }
+    if !request.is_dry && !response.is_complete && response.blockers.is_empty() {
+        Box::pin(start(mirrors, request, &mut client, &catalog)).await?;
     }
-    response.blockers.truncate(100);
-    response.warnings.truncate(100);
-    response.notes.retain(|note| response.warnings.contains(note));
     Ok(response)
 }
 
-fn warn_of_local_access(mut differences: Vec<String>, warnings: &mut Vec<String>) {
-    if differences.is_empty() {
-        return;
+async fn start(
+    mirrors: &Mirrors,
+    Request { name, config, adopts, .. }: Request<'_>,
+    client: &mut Client,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    ensure(&mirrors.node, GROUPS, tidemark_node::TIMEOUT_MS_MAX).await?;
+    standby::reserve_ids(mirrors, catalog).await?;
+    let (mirror, cluster_id) = (name.to_owned(), client.cluster.id.clone());
+    let now_ms = mirrors.node.clock.wall_ms();
+    mirrors.submit(ChangeMirror::Start { mirror, config, cluster_id, now_ms }).await?;
+    let pass = if adopts { Pass::Adopt } else { Pass::Follow };
+    let followed = Box::pin(topics::follow(mirrors, name, client, pass)).await;
+    let mut problems =
+        followed.map_or_else(|problem| vec![problem], |it| Invocation::STATUS.judge(&it).blockers);
+    if adopts {
+        problems.extend(Box::pin(access::adopt(mirrors, name, client)).await.err());
+        // So that users are marked as copies before the source changes one. Later rounds report failures.
+        drop(Box::pin(standby::follow(mirrors, name, client, Part::Definitions)).await);
     }
-    differences.retain(|it| !warnings.contains(it));
-    warnings.append(&mut differences);
-    let warning = "the users and ACLs that differ from the source's block the promotion, except with \
-                   `--keep-local-access`, or if they are writes that `--restore-writes` names";
-    warnings.push(warning.to_owned());
-}
-
-fn note(named: &mut Named, name: &str, finding: impl Into<String>) {
-    let names = named.entry(finding.into()).or_default();
-    if names.last().is_none_or(|last| last != name) {
-        names.push(name.to_owned());
-    }
+    let Some(problem) = problems.first() else { return Ok(()) };
+    let message = format!("the mirror has started, but: {problem}; run the command again");
+    Err(Failure::new(ErrorCode::NotReady, message))
 }
 
 impl Check<'_> {
-    async fn inspect_source(&mut self) -> Result<(), String> {
-        self.client.refresh().await?;
-        self.response.cluster_id.clone_from(&self.client.cluster.id);
-        if self.client.cluster.id == self.mirrors.node.cluster_id {
-            return Err("the source is this cluster; correct its `bootstrap`".to_owned());
-        }
-        Ok(())
+    fn warn(&mut self, text: impl Into<String>) {
+        self.findings.push(Kind::Caveat.of_mirror(text));
     }
 
-    async fn inspect(
-        &mut self,
-        mirror: &str,
-        config: &MirrorConfig,
-        adopts: bool,
-    ) -> Result<(), String> {
-        let cluster = Arc::clone(&self.client.cluster);
-        for pattern in &config.topics {
-            if !cluster.topics.keys().any(|name| wildcard::matches(pattern, name)) {
-                note(
-                    &mut self.warnings,
-                    &quote(pattern),
-                    "matches no topic that the source's user may describe",
-                );
-            }
+    /// Fails if the source does not respond as it should.
+    async fn inspect(&mut self) -> Result<(), String> {
+        let node = &self.mirrors.node;
+        if let Some(why) = crate::source::refusal(node, &self.request.config.source).await {
+            self.findings.push(Kind::Uncopyable.of_mirror(why));
+            return Ok(());
         }
-        if cluster.topics.is_empty() {
-            self.response
-                .warnings
-                .push("the source has no topics, or its user may describe none".to_owned());
+        self.client.refresh().await?;
+        self.response.cluster_id.clone_from(&self.client.cluster.id);
+        if self.client.cluster.id == node.cluster_id {
+            let why = "the source is this cluster; correct its `bootstrap`";
+            self.findings.push(Kind::Uncopyable.of_mirror(why));
+            return Ok(());
         }
-        for (name, source) in topics::selected(&cluster, config) {
-            if adopts || !self.is_promoted(mirror, name) {
-                self.add_topic(mirror, name, source, adopts);
-            }
+        if self.request.adopts && Box::pin(self.inspect_promotions()).await?.is_break() {
+            return Ok(());
         }
-        self.inspect_options(mirror, config, adopts);
-        let new = self.partitions.iter().filter(|((name, _), ..)| self.image.topic(name).is_none());
-        if new.count() as u64 + u64::from(self.image.partition_count())
-            > CLUSTER_PARTITIONS_MAX.into()
-        {
-            return Err(format!(
-                "a cluster holds at most {CLUSTER_PARTITIONS_MAX} partitions; choose fewer topics"
-            ));
+        if self.select_topics().is_break() {
+            return Ok(());
         }
         self.inspect_settings().await?;
         self.inspect_logs().await?;
-        if adopts {
+        if self.request.adopts {
             Box::pin(self.inspect_adopted()).await?;
         }
-        self.inspect_sizes(config).await?;
-        let (partitions, patterns) = (&self.partitions[..], &config.groups);
+        self.inspect_sizes().await?;
+        Box::pin(self.inspect_state()).await?;
+        self.inspect_broker().await;
+        Box::pin(self.inspect_access()).await
+    }
+
+    /// Breaks if there are too many to inspect.
+    fn select_topics(&mut self) -> ControlFlow<()> {
+        let (cluster, config) = (Arc::clone(&self.client.cluster), self.request.config.clone());
+        let matches = |pattern| cluster.topics.keys().any(|name| wildcard::matches(pattern, name));
+        let unmatched = some_of(config.topics.iter().filter(|it| !matches(it)).map(|it| quote(it)));
+        if !unmatched.is_empty() {
+            self.warn(format!("{unmatched}: matches no topic that the source's user may describe"));
+        }
+        if cluster.topics.is_empty() {
+            self.warn("the source has no topics, or its user may describe none");
+        }
+        for (name, source) in topics::selected(&cluster, &config) {
+            if self.request.adopts || !topics::is_promoted(&self.image, self.request.name, name) {
+                self.add_topic(name, source);
+            }
+        }
+        self.inspect_options();
+        let new = self.partitions.iter().filter(|((name, _), ..)| self.image.topic(name).is_none());
+        let partitions = new.count() as u64 + u64::from(self.image.partition_count());
+        if partitions <= CLUSTER_PARTITIONS_MAX.into() {
+            return ControlFlow::Continue(());
+        }
+        self.findings.push(Kind::Uncopyable.of_mirror(format!(
+            "a cluster holds at most {CLUSTER_PARTITIONS_MAX} partitions; choose fewer topics"
+        )));
+        ControlFlow::Break(())
+    }
+
+    /// Everything besides topics and ACLs, and what a mirror that is running already has stored.
+    async fn inspect_state(&mut self) -> Result<(), String> {
+        let (mirrors, Request { name, config, adopts, .. }) = (self.mirrors, &self.request);
         let reading =
-            offsets::read(self.mirrors, &mut self.client, partitions, patterns, false).await?;
+            offsets::read(mirrors, &mut self.client, &self.partitions, &config.groups, false)
+                .await?;
         self.response.groups = reading.groups.len().try_into().unwrap_or(u32::MAX);
-        self.response.warnings.extend(reading.members_warning());
-        let blocks = |problem| format!("a planned promotion will be refused while {problem}");
-        self.response.warnings.extend(reading.problems.into_iter().map(blocks));
+        self.findings.extend(reading.members_warning());
+        self.findings.extend_from_slice(&reading.problems);
         let topics = self.topics.keys().cloned().collect();
-        let checking = standby::check(self.mirrors, mirror, config, &mut self.client, topics);
-        let (findings, catalog) = Box::pin(checking).await;
-        self.response.warnings.extend(findings.problems.into_iter().map(blocks));
-        self.response.warnings.extend(findings.warnings);
-        self.local_access.extend(findings.local_access);
-        self.catalog = catalog;
-        inventory::left_behind(&mut self.client, &self.image, config)
-            .await
-            .add_to(&mut self.response);
-        self.inspect_security(mirror, config.copies_access).await?;
-        self.inspect_running(mirror, blocks).await;
+        let scope = Scope { name, config, topics, is_adopted: *adopts };
+        let checked = Box::pin(standby::check(mirrors, scope, &mut self.client)).await;
+        self.findings.extend(checked.findings);
+        self.catalog = checked.catalog;
+        self.findings.extend(inventory::left_behind(&mut self.client, &self.image, config).await);
+        self.findings.extend(findings::stored(&self.image, name));
+        if self.request.is_fail_back {
+            return self.inspect_replaced(&reading, &checked.queues).await;
+        }
+        self.findings.extend(findings::halted(&self.image, name));
         Ok(())
     }
 
-    /// Adds what a mirror that is running already has found, unless the check has found it too.
-    async fn inspect_running(&mut self, mirror: &str, blocks: impl Fn(String) -> String) {
-        if self.image.mirror(mirror).is_none() {
-            return;
+    async fn inspect_access(&mut self) -> Result<(), String> {
+        let Request { name, config, adopts, promotion, .. } = &self.request;
+        // A mirror that exists must stay open to changes, such as that of its throttle.
+        if self.image.mirror(name).is_none() {
+            self.findings.extend(access::exposure(&mut self.client, &self.image).await?);
         }
-        let gathered = gather(self.mirrors, mirror).await;
-        let topics = self.image.topics_of_mirror(mirror).map(|(topic, _)| topic);
-        let problems = halted(&self.image, mirror, topics).into_iter().chain(gathered.problems);
-        for warning in problems.map(blocks).chain(gathered.warnings) {
-            if !self.response.warnings.contains(&warning) {
-                self.response.warnings.push(warning);
-            }
+        let users = promotion.as_ref().map_or_default(|it| it.restored_writes.users());
+        let writers = Writers { users, topics: self.topics.keys().map(|it| &**it).collect() };
+        let purpose =
+            Purpose { mirror: name, config, writers, is_adopted: *adopts, is_command: true };
+        let inspection = access::inspect(&mut self.client, &self.image, &purpose).await?;
+        if let Some(PromotionOptions { restored_writes, .. }) = promotion {
+            let (image, topics) = (inspection.preview(&self.image), &purpose.writers.topics);
+            let now_ms = self.mirrors.node.clock.wall_ms();
+            self.findings
+                .extend(access::restrictions(&image, name, topics, restored_writes, now_ms).1);
         }
+        self.findings.extend(inspection.findings);
+        Ok(())
     }
 
-    fn add_topic(&mut self, mirror: &str, name: &Arc<str>, source: &SourceTopic, adopts: bool) {
+    fn add_topic(&mut self, name: &Arc<str>, source: &SourceTopic) {
         if check_topic_name(name).is_err() {
-            return note(&mut self.blockers, &quote(name), "is not a valid topic name; exclude it");
+            let why = "is not a valid topic name; exclude it";
+            return self.findings.push(Kind::Uncopyable.of_topic(&quote(name), why));
         }
         if let Some(local) = self.image.topic(name) {
             let owner = self.image.mirror_state(local.id).map(|state| state.mirror.as_str());
-            match (owner, self.image.mirrored(local.id)) {
-                (Some(owner), _) if owner == mirror => {}
-                (Some(owner), Some(_)) => {
-                    note(
-                        &mut self.blockers,
-                        name,
-                        format!("belongs to mirror {owner}; exclude it"),
-                    );
-                }
-                _ if !adopts => {
-                    let finding = "already exists here; exclude or delete it, or use --adopt if the source's topic continues it";
-                    note(&mut self.blockers, name, finding);
-                }
-                _ if local.partitions.len() > source.partitions.len() => {
-                    note(&mut self.blockers, name, "has more partitions here than at the source");
-                }
-                _ => {}
-            }
+            let refusal = match (owner, self.image.mirrored(local.id)) {
+                (Some(owner), _) if owner == self.request.name => None,
+                (Some(owner), Some(_)) => Some(format!("belongs to mirror {owner}; exclude it")),
+                _ if !self.request.adopts => Some(
+                    "already exists here; exclude or delete it, or use --adopt if the source's topic continues it"
+                        .to_owned(),
+                ),
+                _ => (local.partitions.len() > source.partitions.len()).then(|| {
+                    "has more partitions here than at the source; add them there, or exclude it".to_owned()
+                }),
+            };
+            self.findings.extend(refusal.map(|why| Kind::Uncopyable.of_topic(name, why)));
         }
         let mut topic = MirrorTopic::default();
         (topic.name, topic.lag_records) = (name.to_string(), Some(0));
@@ -320,15 +301,24 @@ impl Check<'_> {
         let names: Vec<_> = self.topics.keys().cloned().collect();
         for (name, configs) in topics::describe(&mut self.client, &names).await? {
             let checked = configs.and_then(|configs| {
-                topics::mirrored_settings(self.mirrors, &self.image, &name, &configs)
-                    .map(|_| configs)
+                Ok((
+                    topics::mirrored_settings(self.mirrors, &self.image, &name, &configs)?,
+                    configs,
+                ))
             });
-            match checked {
-                Ok(configs) => {
-                    configs_of_topic(&configs, |finding| note(&mut self.warnings, &name, finding));
-                    ignored_settings(&configs, |finding| note(&mut self.notes, &name, finding));
-                }
-                Err(why) => note(&mut self.blockers, &name, why),
+            let Ok((given, configs)) = checked.map_err(|it| self.findings.push(it)) else {
+                continue;
+            };
+            let mut add = |kind: Kind, text| self.findings.push(kind.of_topic(&name, text));
+            configs_of_topic(&configs, &given, |text| add(Kind::Caveat, text));
+            ignored_settings(&configs, |text| add(Kind::Information, text));
+            let is_adopted =
+                |it: &&Arc<Topic>| self.request.adopts && self.image.mirrored(it.id).is_none();
+            let adopted = self.image.topic(&name).filter(is_adopted);
+            for it in adopted.map_or_default(|topic| self.image.changes_by_adoption(topic, &given))
+            {
+                let ChangedSetting { name, from, to } = it;
+                add(Kind::Caveat, format!("{name} changes from {from} to the source's {to}"));
             }
         }
         Ok(())
@@ -345,18 +335,19 @@ impl Check<'_> {
             let topic = self.topics.get_mut(&key.0).expect("every partition has its topic");
             let (Ok(start), Ok(end)) = (&starts[key], &ends[key]) else {
                 topic.lag_records = None;
-                note(&mut self.warnings, &key.0, "a partition is not available at the source");
+                self.findings.push(
+                    Kind::Caveat.of_topic(&key.0, "a partition is not available at the source"),
+                );
                 continue;
             };
             topic.lag_records =
                 topic.lag_records.map(|sum| sum.saturating_add(end.saturating_sub(*start)));
             if stable[key].as_ref().is_ok_and(|stable| stable < end) {
                 topic.undecided_partitions += 1;
-                note(
-                    &mut self.warnings,
+                self.findings.push(Kind::Caveat.of_topic(
                     &key.0,
                     "has an open transaction, which must end before a planned promotion",
-                );
+                ));
             }
             let mut sample = wanted.clone();
             sample.offset = *start;
@@ -370,23 +361,23 @@ impl Check<'_> {
             let fetched = fetch::one(&mut self.client, leader, &sample, 1, deadline).await?;
             match fetched {
                 None => {
-                    note(
-                        &mut self.warnings,
-                        name,
-                        "its permissions and records were not inspected",
+                    self.findings.push(
+                        Kind::Caveat
+                            .of_topic(name, "its permissions and records were not inspected"),
                     );
                 }
                 Some(Ok(fetched)) => {
                     let records =
                         fetch::converted(&self.mirrors.node, fetched.records, sample.offset);
                     if let Err(halt) = records.await?.and_then(|it| parse(it, sample.offset)) {
-                        note(&mut self.blockers, name, format!("{halt}; exclude it"));
+                        self.findings
+                            .push(Kind::Uncopyable.of_topic(name, format!("{halt}; exclude it")));
                     }
                 }
                 Some(Err(code::TOPIC_AUTHORIZATION_FAILED)) => {
                     self.client.missing_rights.add(Right::ReadTopic, name);
                     let finding = "the source's user may not read it; grant the ACL `Read` there";
-                    note(&mut self.blockers, name, finding);
+                    self.findings.push(Kind::TopicDenied.of_topic(name, finding));
                 }
                 Some(Err(_)) => {}
             }
@@ -396,44 +387,45 @@ impl Check<'_> {
 
     /// Fails if the source lacks a request that copying needs, and warns of what old versions omit.
     async fn inspect_versions(&mut self) -> Result<(), String> {
-        let (client, response) = (&mut self.client, &mut self.response);
-        let detour = client.detour.as_ref();
-        response.add_notes(detour.map(|why| format!("another broker was asked instead: {why}")));
-        if client.version(&Fetch::new(&[], 0, 0)).await?? < 7 {
-            let warning = "the source has no fetch sessions, so idle partitions cause traffic too";
-            response.add_notes([warning.to_owned()]);
+        let client = &mut self.client;
+        let mut add = |kind: Kind, text: &str| self.findings.push(kind.of_mirror(text));
+        if let Some(why) = &client.detour {
+            add(Kind::Information, &format!("another broker was asked instead: {why}"));
         }
-        let warnings = &mut response.warnings;
+        if client.version(&Fetch::new(&[], 0, 0)).await?? < 7 {
+            let text = "the source has no fetch sessions, so idle partitions cause traffic too";
+            add(Kind::Information, text);
+        }
         if client.version(&ListGroups).await?? < 4 {
-            let warning = "the source does not tell which groups have members, so a promotion cannot \
-                           warn of consumers that still run there";
-            warnings.push(warning.to_owned());
+            let text = "the source does not tell which groups have members, so a promotion cannot \
+                        warn of consumers that still run there";
+            add(Kind::Caveat, text);
         }
         if client.version(&OffsetFetch::new("", true)).await?? < 7 {
-            let warning = "the source does not tell whether an open transaction has group offsets; \
-                           stop transactional applications cleanly before the promotion";
-            warnings.push(warning.to_owned());
+            let text = "the source does not tell whether an open transaction has group offsets; \
+                        stop transactional applications cleanly before the promotion";
+            add(Kind::Caveat, text);
         }
         Ok(())
     }
 
-    async fn inspect_sizes(&mut self, config: &MirrorConfig) -> Result<(), String> {
+    async fn inspect_sizes(&mut self) -> Result<(), String> {
         let sizes = match sizes(&mut self.client).await {
             Ok(sizes) => sizes,
             Err(why) => {
                 let warning =
                     format!("sizes are unknown, so check the free disk space yourself: {why}");
-                self.response.warnings.push(warning);
+                self.warn(warning);
                 return Ok(());
             }
         };
         if sizes.is_empty() && !self.topics.is_empty() {
             let warning = "the source's user may not describe the cluster, so sizes are unknown, and only \
                            the groups that it may describe are copied";
-            self.response.warnings.push(warning.to_owned());
+            self.warn(warning);
             self.client.missing_rights.add(Right::DescribeCluster, "");
         }
-        self.response.warnings.extend(hidden(&mut self.client, config, &sizes));
+        self.findings.extend(hidden(&mut self.client, &self.request.config, &sizes));
         let mut needed = 0_u64;
         for (name, topic) in &mut self.topics {
             topic.size_bytes = sizes
@@ -448,14 +440,14 @@ impl Check<'_> {
         let free = self.mirrors.node.disk_watch.space().free_bytes;
         if each > free {
             let (each, free) = (each >> 20, free >> 20);
-            self.response.warnings.push(format!(
+            self.warn(format!(
                 "each broker needs about {each} MiB, but this one has {free} MiB free"
             ));
         }
         Ok(())
     }
 
-    async fn inspect_security(&mut self, mirror: &str, copies_access: bool) -> Result<(), String> {
+    async fn inspect_broker(&mut self) {
         let broker = self.client.brokers().first().copied().unwrap_or(-1);
         let described = self.client.call(broker, DescribeConfigs::Broker(broker)).await.ok();
         let described = described.and_then(|mut all| Some(all.pop()?.1));
@@ -465,29 +457,22 @@ impl Check<'_> {
         match described.and_then(Result::ok) {
             None => {
                 let warning = "the source's broker settings were not inspected; that needs `DescribeConfigs` on its cluster";
-                self.response.warnings.push(warning.to_owned());
+                self.warn(warning);
             }
             Some(configs) => {
                 for config in configs.iter().filter(|config| !config.is_default) {
                     let known = BROKER_SETTINGS.iter().find(|(name, _)| *name == config.name);
-                    self.response
-                        .warnings
-                        .extend(known.map(|(name, why)| format!("the source sets {name}: {why}")));
+                    if let Some((name, why)) = known {
+                        self.warn(format!("the source sets {name}: {why}"));
+                    }
                 }
             }
         }
-        if copies_access {
-            let findings = access::inspect(&mut self.client, &self.image, mirror).await?;
-            self.local_access.extend(findings.local_access);
-            self.response.blockers.extend(findings.problems);
-            self.response.warnings.extend(findings.warnings);
-        }
-        Ok(())
     }
 }
 
 /// Reports the settings of a topic that its copy cannot honor.
-fn configs_of_topic(configs: &[Config], mut report: impl FnMut(String)) {
+fn configs_of_topic(configs: &[Config], given: &TopicSettings, mut report: impl FnMut(String)) {
     let value = |name: &str| configs.iter().find(|it| it.name == name)?.value.as_deref();
     let number = |name: &str| value(name)?.parse::<u64>().ok();
     if number("max.message.bytes") > Some(BATCH_BYTES_MAX as u64) {
@@ -510,7 +495,7 @@ fn configs_of_topic(configs: &[Config], mut report: impl FnMut(String)) {
             .value
             .as_deref()
             .is_some_and(|value| !value.is_empty() && value != setting.default);
-        if differs && OWN_SETTINGS.contains(&setting.name) {
+        if differs && OWN_SETTINGS.contains(&setting.name) && !given.contains_key(setting.name) {
             let value = quote(config.value.as_deref().unwrap_or_default());
             report(format!(
                 "{}={value} is not copied; `tidemark topic alter` sets it here",

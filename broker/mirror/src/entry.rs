@@ -86,7 +86,7 @@ pub fn list_offsets(
     mirrors: Arc<Mirrors>,
     request: ListMirrorOffsetsRequest,
 ) -> Outcome<ListMirrorOffsetsRequest> {
-    Box::pin(async move { offsets::removed::list(&mirrors, request).await })
+    Box::pin(async move { offsets::listing::serve(&mirrors, request).await })
 }
 
 pub fn export_queues(

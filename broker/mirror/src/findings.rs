@@ -1,46 +1,51 @@
 //! Describes what a mirror has found, and accepts it for an operator.
 
-use tidemark_controller::{Image, MirrorPhase, mirror_facts::FactChange};
-use tidemark_mirror_core::kafka::Limit;
+use std::sync::Arc;
+
+use tidemark_controller::{Image, MirrorPhase, Topic, mirror_facts::FactChange};
+use tidemark_mirror_core::{
+    kafka::Limit,
+    verdict::{Finding, Invocation, Kind},
+};
 use tidemark_protocol::{
-    Failure, TimestampMs, TopicPartition, findings::Findings, messages::ChangeMirrorResponse,
+    Failure, PartitionIndex, TimestampMs, TopicPartition, findings::Findings,
+    messages::ChangeMirrorResponse,
 };
 
 use crate::{
     Mirrors,
     client::{Client, copied_partitions},
-    progress::FINDINGS_MAX,
     promote::{chosen, require_matches},
     some_of,
 };
-
-/// The warnings about one partition. Each begins with its name.
-pub(super) fn describe(name: &str, found: Findings) -> impl Iterator<Item = String> + use<> {
-    let missed = found.missed.map(|(from, to)| {
-        format!(
-            "{name}: the source deleted offsets {from} to {}, or some of them, before they were copied",
-            to.saturating_sub(1)
-        )
-    });
-    let unverified = found.unverified_at.map(|offset| {
-        format!(
-            "{name}: unverified, because offset {offset}, the last one copied before an interruption, \
-             could not be compared with the source; run `tidemark mirror verify`"
-        )
-    });
-    let unchecked = found.has_unchecked_keys().then(|| {
-        format!("{name}: it may have keys that the source has deleted, until the mirror has compared them")
-    });
-    missed.into_iter().chain(unverified).chain(unchecked)
-}
 
 fn of_partition(
     image: &Image,
     id: TopicPartition,
     found: Findings,
-) -> impl Iterator<Item = String> {
+) -> impl Iterator<Item = Finding> {
+    let missed = found.missed.map(|(from, to)| {
+        let last = to.saturating_sub(1);
+        let text = format!(
+            "the source deleted offsets {from} to {last}, or some of them, before they were copied"
+        );
+        (Kind::Caveat, text)
+    });
+    let unverified = found.unverified_at.map(|offset| {
+        let text = format!(
+            "unverified, because offset {offset}, the last one copied before an interruption, could not \
+             be compared with the source; run `tidemark mirror verify`, and then `tidemark mirror accept`"
+        );
+        (Kind::Unverified, text)
+    });
+    let unchecked = found.has_unchecked_keys().then(|| {
+        let text =
+            "it may have keys that the source has deleted, until the mirror has compared them";
+        (Kind::Caveat, text.to_owned())
+    });
     let topic = image.topic_by_id(id.topic_id).map_or("", |topic| &topic.name);
-    describe(&format!("{topic}/{}", id.partition), found)
+    let all = missed.into_iter().chain(unverified).chain(unchecked);
+    all.map(move |(kind, text)| kind.of_partition(topic, id.partition, text))
 }
 
 /// For how many seconds the source's schemas have been unread, unless an operator has accepted that.
@@ -49,28 +54,43 @@ pub(super) fn unread_seconds(image: &Image, mirror: &str, now_ms: TimestampMs) -
     Some((now_ms.saturating_sub(unread.since_ms) / 1000).try_into().unwrap_or(0))
 }
 
-fn of_schemas(image: &Image, mirror: &str) -> Option<String> {
+fn of_schemas(image: &Image, mirror: &str) -> Option<Finding> {
     image.unread_schemas(mirror).filter(|it| !it.is_accepted).map(|_| {
-        "the mirror cannot read the source's schemas, so records may arrive without theirs; if the \
-         source assigns over 500,000 ids meanwhile, an id that is assigned here can get two meanings"
-            .to_owned()
+        Kind::Caveat.of_mirror("the mirror cannot read the source's schemas, so records may arrive without theirs; if the \
+         source assigns over 500,000 ids meanwhile, an id that is assigned here can get two meanings")
     })
 }
 
-/// The warnings about the findings in the metadata.
-pub(super) fn stored(image: &Image, mirror: &str) -> Vec<String> {
+/// The findings in the metadata.
+pub(super) fn stored(image: &Image, mirror: &str) -> Vec<Finding> {
     let partitions = image.findings_of_mirror(mirror);
-    let mut partitions = partitions.flat_map(|(id, found)| of_partition(image, id, found));
-    let mut warnings: Vec<_> = of_schemas(image, mirror).into_iter().collect();
-    // The others' warnings need room too.
-    warnings.extend(partitions.by_ref().take(FINDINGS_MAX / 2));
-    if partitions.next().is_some() {
-        let names = image.findings_of_mirror(mirror).filter_map(|(id, _)| {
-            Some(format!("{}/{}", image.topic_by_id(id.topic_id)?.name, id.partition))
-        });
-        warnings.push(format!("not all findings are shown; they are in {}", some_of(names)));
-    }
-    warnings
+    let partitions = partitions.flat_map(|(id, found)| of_partition(image, id, found));
+    of_schemas(image, mirror).into_iter().chain(partitions).collect()
+}
+
+/// The first halted partition of a copy, and the reason.
+pub(super) fn first_halted<'a>(
+    image: &'a Image,
+    topic: &Topic,
+) -> Option<(PartitionIndex, &'a str)> {
+    (0..topic.partition_count()).find_map(|partition| {
+        Some((partition, image.halted(TopicPartition { topic_id: topic.id, partition })?))
+    })
+}
+
+/// Why copies are halted, and what to do.
+pub(super) fn halted(image: &Image, mirror: &str) -> Vec<Finding> {
+    let describe = |(topic, _): (&Arc<Topic>, _)| {
+        let ((partition, reason), name) = (first_halted(image, topic)?, &topic.name);
+        let text = format!(
+            "{name}/{partition} has stopped: {reason}; replace the copy with `tidemark mirror resync \
+             {mirror} {name}`, or keep it, without the source's later records, with `tidemark mirror \
+             promote {mirror} --force --topics {name}`"
+        );
+        Some(Kind::Stopped.naming(name, text))
+    };
+    let copies = image.topics_of_mirror(mirror);
+    copies.filter(|(_, it)| it.phase == MirrorPhase::Copying).filter_map(describe).collect()
 }
 
 /// Forgets the findings that do not end by themselves. The warnings of the response name them.
@@ -83,12 +103,13 @@ pub(crate) async fn accept(
     response.cluster_id.clone_from(&image.require_mirror(name)?.cluster_id);
     require_matches(&image, name, patterns)?;
     let ids: Vec<_> = chosen(&image, name, patterns).iter().map(|(topic, _)| topic.id).collect();
-    response.warnings.extend(of_schemas(&image, name).filter(|_| patterns.is_empty()));
+    let unread = of_schemas(&image, name).filter(|_| patterns.is_empty());
     let accepted = image.findings_of_mirror(name).filter(|(id, _)| ids.contains(&id.topic_id));
     let accepted = accepted.flat_map(|(id, found)| {
         of_partition(&image, id, Findings { unchecked_to: None, suspect_to: None, ..found })
     });
-    response.warnings.extend(accepted.take(1_000));
+    let accepted: Vec<_> = unread.into_iter().chain(accepted).collect();
+    Invocation::STATUS.judge(&accepted).write_to(&mut response);
     let topics = (!patterns.is_empty()).then_some(ids);
     mirrors.store(FactChange::Accept { mirror: name.to_owned(), topics }).await?;
     Ok(response)
@@ -99,7 +120,7 @@ pub(super) async fn written_after_promotion(
     mirrors: &Mirrors,
     name: &str,
     client: &mut Client,
-) -> Option<String> {
+) -> Option<Finding> {
     let image = Some(mirrors.node.image()).filter(|image| image.is_partly_promoted(name))?;
     let topics = image.topics().filter_map(|topic| Some((topic, image.mirror_state(topic.id)?)));
     let promoted = topics.filter(|(topic, state)| {
@@ -117,10 +138,10 @@ pub(super) async fn written_after_promotion(
     });
     let grown: Vec<_> = grown.map(|(id, _, it)| format!("{}/{}", it.topic, id.partition)).collect();
     (!grown.is_empty()).then(|| {
-        format!(
+        Kind::Caveat.of_mirror(format!(
             "the source has records of {} that were not copied before the promotion; stop any producer \
              that still writes there",
             some_of(grown)
-        )
+        ))
     })
 }

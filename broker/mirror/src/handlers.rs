@@ -21,7 +21,7 @@ use tidemark_service::{
 
 use crate::{
     Mirrors, access,
-    check::{Existing, check},
+    check::{Request, check},
     findings, progress,
     promote::{EndAudit, promote},
     verify::verify,
@@ -44,6 +44,7 @@ async fn change(
     broker: Guarded,
     request: ChangeMirrorRequest,
 ) -> Result<ChangeMirrorResponse, Failure> {
+    let waivers = request.waivers();
     let ChangeMirrorRequest { name, action, timeout_ms, .. } = request;
     let (mirrors, name) = (&*mirrors, name.as_str());
     let changing = async {
@@ -53,18 +54,27 @@ async fn change(
                 let attempt = attempt.with("mirror", NONE, Some(name));
                 Box::new(|failure| attempt.end(failure))
             };
-            return promote(mirrors, name, &options, &audit).await;
+            return promote(mirrors, name, &options, waivers, &audit).await;
         }
-        let existing = |adopt| if adopt { Existing::Adopted } else { Existing::Refused };
+        let request = |config, adopts, is_dry| Request {
+            name,
+            config,
+            adopts,
+            is_fail_back: false,
+            promotion: None,
+            is_dry,
+            waivers,
+        };
         match action {
             MirrorAction::Check { config, adopt } => {
-                check(mirrors, name, config, existing(adopt), false).await
+                check(mirrors, request(config, adopt, true)).await
             }
             MirrorAction::Start { config, adopt } => {
-                check(mirrors, name, config, existing(adopt), true).await
+                check(mirrors, request(config, adopt, false)).await
             }
-            MirrorAction::FailBack { config, dry_run } => {
-                check(mirrors, name, config, Existing::FailedBack, !dry_run).await
+            MirrorAction::FailBack { config, dry_run, promotion } => {
+                let adoption = request(config, true, dry_run);
+                check(mirrors, Request { is_fail_back: true, promotion, ..adoption }).await
             }
             MirrorAction::Accept { topics } => findings::accept(mirrors, name, &topics).await,
             MirrorAction::Delete | MirrorAction::DeleteWithAccess => {

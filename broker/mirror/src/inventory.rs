@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use tidemark_controller::{Image, names::quote};
-use tidemark_mirror_core::kafka::{Call, DescribeAcls, DescribeQuotas, ListUsers};
+use tidemark_mirror_core::{
+    kafka::{Call, DescribeAcls, DescribeQuotas, ListUsers},
+    verdict::{Finding, Kind},
+};
 use tidemark_node::inventory::State;
-use tidemark_protocol::messages::{ChangeMirrorResponse, MirrorConfig};
+use tidemark_protocol::messages::MirrorConfig;
 
 use crate::{client::Client, some_of};
 
@@ -49,47 +52,36 @@ fn not_copied(config: &MirrorConfig) -> impl Iterator<Item = State> {
     State::ALL.iter().copied().filter(|state| !is_copied(*state, config))
 }
 
-/// The kinds of state that the mirror does not copy.
-pub(super) struct LeftBehind {
-    /// One for each kind that the source has.
-    warnings: Vec<String>,
-    /// Those for which it was not inspected.
-    unknown: Vec<State>,
+/// What is known of the state that is not copied, if the source cannot be asked.
+pub(super) fn uninspected(config: &MirrorConfig) -> Option<Finding> {
+    not_inspected(not_copied(config))
 }
 
-impl LeftBehind {
-    /// For a source that cannot be asked.
-    pub(super) fn uninspected(config: &MirrorConfig) -> Self {
-        Self { warnings: Vec::new(), unknown: not_copied(config).collect() }
-    }
-
-    pub(super) fn add_to(self, response: &mut ChangeMirrorResponse) {
-        response.warnings.extend(self.warnings);
-        response
-            .add_notes((!self.unknown.is_empty()).then(|| not_inspected(self.unknown.into_iter())));
-    }
+fn not_inspected(states: impl IntoIterator<Item = State>) -> Option<Finding> {
+    let kinds = states.into_iter().map(label).collect::<Vec<_>>().join(", ");
+    (!kinds.is_empty()).then(|| {
+        Kind::Information.of_mirror(format!(
+            "the source was not inspected for these, which the mirror does not copy: {kinds}"
+        ))
+    })
 }
 
-fn not_inspected(states: impl Iterator<Item = State>) -> String {
-    let kinds = states.map(label).collect::<Vec<_>>().join(", ");
-    format!("the source was not inspected for these, which the mirror does not copy: {kinds}")
-}
-
-/// The client must have the source's metadata.
+/// The kinds of state that the source has and the mirror does not copy. The client must have the source's
+/// metadata.
 pub(super) async fn left_behind(
     client: &mut Client,
     image: &Image,
     config: &MirrorConfig,
-) -> LeftBehind {
-    let (mut warnings, mut unknown) = (Vec::new(), Vec::new());
+) -> Vec<Finding> {
+    let (mut findings, mut unknown) = (Vec::new(), Vec::new());
     for state in not_copied(config) {
         match Box::pin(inspect(state, client, image)).await {
-            // ACLs and quotas share one warning.
-            Ok(warning) => warnings.extend(warning.filter(|it| !warnings.contains(it))),
+            Ok(warning) => findings.extend(warning.map(|it| Kind::Caveat.of_mirror(it))),
             Err(_refused) => unknown.push(state),
         }
     }
-    LeftBehind { warnings, unknown }
+    findings.extend(not_inspected(unknown));
+    findings
 }
 
 /// The warning about a kind that is not copied. `None`: the source has nothing of it.
@@ -144,13 +136,15 @@ fn quoted(names: BTreeSet<String>) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use tidemark_mirror_core::verdict::Invocation;
+
     use super::*;
 
     #[test]
     fn a_forced_promotion_names_every_kind_that_is_not_copied() {
         let mut config = MirrorConfig::default();
         let uninspected = |config: &MirrorConfig| {
-            not_inspected(LeftBehind::uninspected(config).unknown.into_iter())
+            Invocation::STATUS.judge(uninspected(config).as_slice()).notes.concat()
         };
         assert!(uninspected(&config).ends_with("transactional ids, quotas, users, ACLs"));
         config.copies_access = true;

@@ -35,6 +35,7 @@ use std::{
 };
 
 use tidemark_controller::{ChangeMirror, Image, Submission, mirror_facts::FactChange};
+use tidemark_mirror_core::verdict::{first_of, some_of};
 use tidemark_node::{Node, coordinators::Coordinators, registry::Registry};
 use tidemark_protocol::{ErrorCode, Failure, LeaderEpoch, TopicPartition};
 use tidemark_runtime::tasks::Shutdown;
@@ -161,18 +162,4 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// The error for a problem with the source, which may pass.
 fn source_failure(problem: String) -> Failure {
     Failure::new(ErrorCode::NotReady, problem)
-}
-
-/// The first few names, for a message.
-fn some_of<T: std::fmt::Display>(names: impl IntoIterator<Item = T>) -> String {
-    first_of(5, names)
-}
-
-fn first_of<T: std::fmt::Display>(count: usize, names: impl IntoIterator<Item = T>) -> String {
-    let mut names = names.into_iter();
-    let named: Vec<_> = names.by_ref().take(count).map(|name| name.to_string()).collect();
-    match names.count() {
-        0 => named.join(", "),
-        more => format!("{} and {more} more", named.join(", ")),
-    }
 }

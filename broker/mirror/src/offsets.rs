@@ -1,5 +1,7 @@
 //! Copies the committed offsets of the source's groups.
 
+pub(crate) mod listing;
+pub(crate) mod log_starts;
 pub(crate) mod removed;
 
 use std::{
@@ -17,6 +19,7 @@ use tidemark_coordinator::{
 use tidemark_mirror_core::{
     kafka::{GroupOffset, Limit, ListGroups, OffsetFetch, SourceGroup, Wanted, code},
     rights::Right,
+    verdict::{Finding, Kind},
 };
 use tidemark_node::coordinators::{
     groups::GroupCall,
@@ -38,7 +41,7 @@ use crate::{
     lock,
     progress::gather,
     some_of,
-    supervisor::{Findings, supervisor},
+    supervisor::supervisor,
 };
 
 /// How long offsets wait for the records that the source had when they were read.
@@ -61,7 +64,7 @@ pub(super) struct Reading<K> {
     /// Those that have members at the source.
     pub(super) active: BTreeSet<String>,
     /// What keeps offsets from being copied.
-    pub(super) problems: Vec<String>,
+    pub(super) problems: Vec<Finding>,
     /// Copied offsets that the source no longer has.
     removed: Vec<(String, TopicPartition)>,
 }
@@ -90,7 +93,7 @@ pub(super) async fn read<K: Clone>(
     let number = mirrors.readings.fetch_add(1, Ordering::Relaxed);
     let (groups, active, problems, removed) = Default::default();
     let mut reading = Reading { number, groups, active, problems, removed };
-    let (mut failed, mut bytes) = (BTreeMap::<String, BTreeSet<String>>::new(), 0);
+    let (mut failed, mut bytes) = (BTreeMap::<Unread, BTreeSet<String>>::new(), 0);
     let mut answered = BTreeSet::new();
     for broker in client.brokers() {
         let mut listed = client.call(broker, ListGroups).await?;
@@ -120,20 +123,51 @@ pub(super) async fn read<K: Clone>(
             }
         }
     }
-    let describe =
-        |(why, groups)| format!("the offsets of group {} are not copied: {why}", some_of(groups));
-    reading.problems = failed.into_iter().map(describe).collect();
+    reading.problems = failed.into_iter().map(|(why, groups)| why.finding(groups)).collect();
     Ok(reading)
 }
 
+/// Why the offsets of a group are not copied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Unread {
+    /// With Kafka's error code.
+    Refused(i16),
+    TooLong,
+}
+
+impl Unread {
+    fn finding(self, groups: BTreeSet<String>) -> Finding {
+        let (kind, why) = match self {
+            Self::Refused(code::GROUP_AUTHORIZATION_FAILED) => (
+                Kind::GroupUncopyable,
+                format!("grant the ACL `Describe` at the source, or {CHOOSE_GROUPS}"),
+            ),
+            Self::Refused(code::UNSTABLE_OFFSET_COMMIT) => {
+                (Kind::Behind, "a transaction with offsets is open".to_owned())
+            }
+            Self::Refused(error) => {
+                (Kind::Behind, format!("the source returned {}", error_name(error)))
+            }
+            Self::TooLong => (
+                Kind::GroupUncopyable,
+                format!(
+                    "ids have 1 to {GROUP_NAME_BYTES_MAX} bytes here, and metadata at most \
+                 {OFFSET_METADATA_BYTES_MAX}; {CHOOSE_GROUPS}"
+                ),
+            ),
+        };
+        kind.of_mirror(format!("the offsets of group {} are not copied: {why}", some_of(groups)))
+    }
+}
+
 impl<K: Clone> Reading<K> {
-    pub(super) fn members_warning(&self) -> Option<String> {
+    pub(super) fn members_warning(&self) -> Option<Finding> {
         (!self.active.is_empty()).then(|| {
             let groups = some_of(&self.active);
-            format!(
+            Kind::Caveat.of_mirror(format!(
                 "group {groups} has members at the source; what they commit after the promotion \
                  is not copied"
-            )
+            ))
         })
     }
 
@@ -143,21 +177,14 @@ impl<K: Clone> Reading<K> {
         group: &SourceGroup,
         topics: Result<Vec<(String, Vec<GroupOffset>)>, i16>,
         keys: &BTreeMap<&str, BTreeMap<u32, &K>>,
-    ) -> Result<usize, String> {
-        let explain = |error| match error {
-            code::GROUP_AUTHORIZATION_FAILED => {
-                format!("grant the ACL `Describe` at the source, or {CHOOSE_GROUPS}")
-            }
-            code::UNSTABLE_OFFSET_COMMIT => "a transaction with offsets is open".to_owned(),
-            error => format!("the source returned {}", error_name(error)),
-        };
+    ) -> Result<usize, Unread> {
         let mut offsets = Vec::new();
-        for (topic, partitions) in topics.map_err(explain)? {
+        for (topic, partitions) in topics.map_err(Unread::Refused)? {
             let Some(keys) = keys.get(topic.as_str()) else { continue };
             for one in partitions {
                 let Some(key) = keys.get(&one.partition) else { continue };
                 if one.error != 0 {
-                    return Err(explain(one.error));
+                    return Err(Unread::Refused(one.error));
                 }
                 offsets.extend(one.offset.is_some().then(|| (K::clone(key), one)));
             }
@@ -168,10 +195,7 @@ impl<K: Clone> Reading<K> {
         let has_long_metadata =
             offsets.iter().any(|(_, it)| it.metadata.len() > OFFSET_METADATA_BYTES_MAX);
         if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.name.len()) || has_long_metadata {
-            return Err(format!(
-                "ids have 1 to {GROUP_NAME_BYTES_MAX} bytes here, and metadata at most \
-                 {OFFSET_METADATA_BYTES_MAX}; {CHOOSE_GROUPS}"
-            ));
+            return Err(Unread::TooLong);
         }
         let bytes = offsets.iter().map(|(_, it)| 2 * OFFSET_BYTES + it.metadata.len()).sum();
         self.active.extend(group.has_members.then(|| quote(&group.name)));
@@ -187,13 +211,13 @@ pub(super) async fn copy(
     name: &str,
     client: &mut Client,
     epoch: LeaderEpoch,
-) -> Result<Findings, String> {
+) -> Result<Vec<Finding>, String> {
     let (image, began) = (mirrors.node.image(), Instant::now());
     let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let partitions = copied_partitions(&image, &Arc::clone(&client.cluster), copying);
     let patterns = &image.require_mirror(name).map_err(|failure| failure.message)?.config.groups;
     let mut reading = read(mirrors, client, &partitions, patterns, false).await?;
-    let mut findings = Findings { problems: reading.problems.clone(), ..Findings::default() };
+    let mut findings = reading.problems.clone();
     let waited_for = if reading.groups.is_empty() { &[][..] } else { &partitions };
     let ends = client.limits(waited_for, Limit::HighWatermark).await?;
     let ends = ends.into_iter().filter_map(|(id, end)| Some((id, end.ok()?))).collect();
@@ -201,8 +225,9 @@ pub(super) async fn copy(
     let unread = removed::find(mirrors, name, client, &mut reading, &partitions, &progress).await;
     // A failure to remove offsets does not delay the others.
     let unread = unread.unwrap_or_else(Some);
-    findings.warnings.extend(unread.filter(|_| findings.problems.is_empty()));
-    findings.warnings.extend(store(mirrors, name, epoch, reading, &progress).await?);
+    let unread = unread.filter(|_| findings.is_empty());
+    findings.extend(unread.map(|it| Kind::Caveat.of_mirror(it)));
+    findings.extend(store(mirrors, name, epoch, reading, &progress).await?);
     lock(&mirrors.state(name).report).offsets_read_at = Some(began);
     Ok(findings)
 }
@@ -261,38 +286,99 @@ async fn await_records(
     }
 }
 
-/// Stores offsets, each at most at its partition's high watermark. Returns a warning if groups have
-/// their own.
+/// Offsets by group.
+type Commits = BTreeMap<String, Vec<OffsetToCommit>>;
+
+/// The offsets to store. None makes a group skip records: each is at most at the high watermark of a copy
+/// that is known to continue the source.
+fn capped(
+    groups: BTreeMap<String, Vec<(TopicPartition, GroupOffset)>>,
+    progress: &BTreeMap<TopicPartition, CopyProgress>,
+) -> Commits {
+    let cap = |(partition, one): (TopicPartition, GroupOffset)| {
+        let progress = progress.get(&partition).filter(|it| it.is_following)?;
+        let offset = one.offset?.min(progress.high_watermark);
+        Some(OffsetToCommit { partition, offset, leader_epoch: None, metadata: one.metadata })
+    };
+    groups
+        .into_iter()
+        .map(|(group, all)| (group, all.into_iter().filter_map(cap).collect()))
+        .collect()
+}
+
+/// Stores a reading. Returns a warning if groups have their own offsets.
 pub(super) async fn store(
     mirrors: &Mirrors,
     name: &str,
     epoch: LeaderEpoch,
     reading: Reading<TopicPartition>,
     progress: &BTreeMap<TopicPartition, CopyProgress>,
-) -> Result<Option<String>, String> {
-    let (node, image) = (&mirrors.node, mirrors.node.image());
-    let capped = |(partition, one): (TopicPartition, GroupOffset)| {
-        let progress = progress.get(&partition).filter(|it| it.is_following)?;
-        let offset = one.offset?.min(progress.high_watermark);
-        Some(OffsetToCommit { partition, offset, leader_epoch: None, metadata: one.metadata })
-    };
-    let (sequence, index) = ((epoch, reading.number), image.metadata_index());
+) -> Result<Option<Finding>, String> {
+    let (sequence, index) = ((epoch, reading.number), mirrors.node.image().metadata_index());
     let empty = MirrorOffsetsRequest::new(name.to_owned(), sequence, index, Vec::new());
-    let mut requests = BTreeMap::new();
-    for (group, offsets) in reading.groups {
+    let local = send(mirrors, &empty, capped(reading.groups, progress), reading.removed).await;
+    let local = local.map_err(|failure| format!("cannot store group offsets: {failure}"))?;
+    Ok((!local.is_empty()).then(|| {
+        Kind::Caveat.of_mirror(format!(
+            "these groups are used here, and keep offsets that differ from the source's; \
+             `tidemark group delete` replaces them with the source's: {}",
+            some_of(local.iter().map(|group| quote(group)))
+        ))
+    }))
+}
+
+/// Names the groups that may keep their own offsets if a reading of these partitions is stored.
+pub(super) async fn preview(
+    mirrors: &Mirrors,
+    name: &str,
+    reading: Reading<TopicPartition>,
+    partitions: &[(TopicPartition, i32, Wanted)],
+) -> Result<Option<Finding>, String> {
+    let failed = |failure| format!("cannot list the group offsets: {failure}");
+    let bounds = partitions.iter().map(|(id, ..)| (*id, Offset::MAX)).collect();
+    let all = match listing::below(mirrors, name, &bounds).await {
+        Err(failure) if failure.code == ErrorCode::UnsupportedApi => listing::Offsets::new(),
+        all => all.map_err(failed)?,
+    };
+    // In this order, an offset that is copied meanwhile does not look like an own one.
+    let is_chosen = |_: &str, id| bounds.contains_key(&id);
+    let replaceable = listing::replaceable(mirrors, name, is_chosen).await.map_err(failed)?;
+    let own = all
+        .into_iter()
+        .filter(|(group, ids)| replaceable.get(group).map_or(0, Vec::len) < ids.len());
+    let absent = reading.removed.into_iter().map(|(group, _)| group);
+    let groups: BTreeSet<_> = own.map(|(group, _)| group).chain(absent).collect();
+    Ok((!groups.is_empty()).then(|| {
+        Kind::Caveat.of_mirror(format!(
+            "these groups keep the offsets that they have committed here; `tidemark group delete` replaces \
+             them with the source's: {}",
+            some_of(groups.iter().map(|group| quote(group)))
+        ))
+    }))
+}
+
+/// Passes offsets to their coordinators, in requests like `empty`. Returns the groups that keep their own.
+async fn send(
+    mirrors: &Mirrors,
+    empty: &MirrorOffsetsRequest,
+    commits: Commits,
+    removed: Vec<(String, TopicPartition)>,
+) -> Result<BTreeSet<String>, Failure> {
+    let (node, image, mut requests) = (&mirrors.node, mirrors.node.image(), BTreeMap::new());
+    for (group, offsets) in commits {
         let mut name_bytes = group.len();
-        for offset in offsets.into_iter().filter_map(capped) {
+        for offset in offsets {
             let bytes = OFFSET_BYTES + offset.metadata.len() + std::mem::take(&mut name_bytes);
-            let request = request_for(&image, &mut requests, &empty, &group, bytes)?;
+            let request = request_for(&image, &mut requests, empty, &group, bytes)?;
             if request.groups.last().is_none_or(|(last, _)| *last != group) {
                 request.groups.push((group.clone(), Vec::new()));
             }
             request.groups.last_mut().expect("one was pushed").1.push(offset);
         }
     }
-    for (group, partition) in reading.removed {
+    for (group, partition) in removed {
         let bytes = OFFSET_BYTES + group.len();
-        request_for(&image, &mut requests, &empty, &group, bytes)?.removed.push((group, partition));
+        request_for(&image, &mut requests, empty, &group, bytes)?.removed.push((group, partition));
     }
     let send = async |(broker, requests): (BrokerId, Requests)| {
         let mut local = Vec::new();
@@ -306,16 +392,7 @@ pub(super) async fn store(
         }
         Ok::<_, Failure>(local)
     };
-    let local = try_join_all(requests.into_iter().map(send)).await;
-    let local = local.map_err(|failure| format!("cannot store group offsets: {failure}"))?;
-    let local: BTreeSet<_> = local.iter().flatten().map(|group| quote(group)).collect();
-    Ok((!local.is_empty()).then(|| {
-        format!(
-            "these groups are used here, and keep offsets that differ from the source's; \
-             `tidemark group delete` replaces them with the source's: {}",
-            some_of(local)
-        )
-    }))
+    Ok(try_join_all(requests.into_iter().map(send)).await?.into_iter().flatten().collect())
 }
 
 /// The requests to one broker, each with its size.
@@ -328,9 +405,11 @@ fn request_for<'a>(
     empty: &MirrorOffsetsRequest,
     group: &str,
     bytes: usize,
-) -> Result<&'a mut MirrorOffsetsRequest, String> {
+) -> Result<&'a mut MirrorOffsetsRequest, Failure> {
     // A group's coordinator is found like a mirror's supervisor.
-    let (broker, _) = supervisor(image, group).ok_or("a group has no coordinator here")?;
+    let (broker, _) = supervisor(image, group).ok_or_else(|| {
+        Failure::new(ErrorCode::NotCoordinator, "a group has no coordinator here")
+    })?;
     let requests = requests.entry(broker).or_default();
     if requests.last().is_none_or(|(size, _)| *size >= REQUEST_BYTES) {
         requests.push((0, empty.clone()));
@@ -346,7 +425,9 @@ pub(crate) async fn receive(
     request: MirrorOffsetsRequest,
 ) -> Result<MirrorOffsetsResponse, Failure> {
     const { assert!(REQUEST_BYTES / OFFSET_BYTES < REQUEST_PARTITIONS_MAX) };
-    let MirrorOffsetsRequest { name, sequence, metadata_index, groups, removed, .. } = request;
+    let MirrorOffsetsRequest {
+        name, sequence, metadata_index, groups, removed, is_promoting, ..
+    } = request;
     let storing = async {
         mirrors.node.image_from(metadata_index).await?.require_mirror(&name)?;
         let state = mirrors.state(&name);
@@ -357,9 +438,10 @@ pub(crate) async fn receive(
             return Err(Failure::new(ErrorCode::StaleRequest, "newer offsets have been stored"));
         };
         *newest = sequence;
+        let phase = if is_promoting { MirrorPhase::Promoting } else { MirrorPhase::Copying };
         let since_ms = |id: TopicPartition| {
             let state = image.mirrored(id.topic_id).filter(|it| it.mirror == name)?;
-            (state.phase == MirrorPhase::Copying).then_some(state.since_ms)
+            (state.phase == phase).then_some(state.since_ms)
         };
         let since = |one: OffsetToCommit| since_ms(one.partition).map(|ms| (one, ms));
         let stored = groups.into_iter().map(|(group, offsets)| {
@@ -404,4 +486,35 @@ pub(crate) async fn receive(
     };
     let late = |_| Err(Failure::new(ErrorCode::Timeout, "a group coordinator has not responded"));
     timeout(COORDINATOR_TIMEOUT, storing).await.unwrap_or_else(late)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidemark_protocol::TopicId;
+
+    use super::*;
+
+    #[test]
+    fn no_offset_is_stored_beyond_the_copy_or_in_one_that_may_have_diverged() {
+        let id = |partition| TopicPartition { topic_id: TopicId([1; 16]), partition };
+        let read = |partition, offset| {
+            (id(partition), GroupOffset { partition, offset, metadata: String::new(), error: 0 })
+        };
+        let copy = |partition, is_following| {
+            let mut progress = CopyProgress::default();
+            (progress.high_watermark, progress.is_following) = (10, is_following);
+            (id(partition), progress)
+        };
+        let progress = [copy(0, true), copy(1, true), copy(2, false), copy(3, true)].into();
+        let offsets = vec![
+            read(0, Some(7)),
+            read(1, Some(12)),
+            read(2, Some(7)),
+            read(3, None),
+            read(4, Some(7)),
+        ];
+        let stored = capped([("billing".to_owned(), offsets)].into(), &progress);
+        let stored: Vec<_> = stored["billing"].iter().map(|it| (it.partition, it.offset)).collect();
+        assert_eq!(stored, [(id(0), 7), (id(1), 10)]);
+    }
 }

@@ -9,6 +9,7 @@ use std::{
 
 use futures_util::future::join_all;
 use tidemark_controller::{Image, MirrorPhase, Topic};
+use tidemark_mirror_core::verdict::{Invocation, Verdict};
 use tidemark_protocol::{
     BrokerId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
@@ -27,7 +28,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const RECHECK_PAUSE: Duration = Duration::from_millis(100);
 const RECHECK_PATIENCE: Duration = Duration::from_secs(5);
 /// Most problems, and most warnings, that a broker reports of a mirror.
-pub(super) const FINDINGS_MAX: usize = 20;
+const FINDINGS_MAX: usize = 20;
 
 /// What all brokers that have responded know of a mirror.
 #[derive(Default)]
@@ -35,6 +36,7 @@ pub(super) struct Gathered {
     /// From their current leaders.
     pub(super) partitions: BTreeMap<TopicPartition, CopyProgress>,
     offsets_age_ms: Option<u64>,
+    /// The lines of `status` about their last rounds. No command is judged by them.
     pub(super) problems: Vec<String>,
     pub(super) warnings: Vec<String>,
 }
@@ -69,13 +71,11 @@ fn add_findings(state: &State, response: &mut MirrorProgressResponse) {
         if let Some(problem) = copy.problem() {
             by_problem.entry(problem.to_owned()).or_default().push(name.to_string());
         }
-        let Some(machine) = &copy.machine else { continue };
-        response.warnings.extend(findings::describe(&name.to_string(), machine.findings()));
     }
     let report = lock(&state.report);
-    for findings in report.findings.values() {
-        response.problems.extend_from_slice(&findings.problems);
-        response.warnings.extend_from_slice(&findings.warnings);
+    for verdict in report.verdicts.values() {
+        response.problems.extend_from_slice(&verdict.blockers);
+        response.warnings.extend(verdict.warnings.iter().chain(&verdict.notes).cloned());
     }
     response.warnings.extend(report.offsets_wait.warning.clone());
     // It stands for all groups, so the older reading counts, and `None` is the oldest.
@@ -139,8 +139,6 @@ async fn ask_brokers(mirrors: &Mirrors, name: &str, rechecks: bool) -> Gathered 
     let brokers: Vec<_> = node.image().brokers().filter(|it| !it.fenced).map(|it| it.id).collect();
     let pages = join_all(brokers.into_iter().map(ask)).await;
     let (image, mut gathered) = (node.image(), Gathered::default());
-    let stored = findings::stored(&image, name);
-    gathered.warnings.clone_from(&stored);
     for page in pages.into_iter().flatten() {
         let is_current = |(id, progress): &(TopicPartition, CopyProgress)| {
             image.partition(*id).is_some_and(|it| it.leader_epoch == progress.leader_epoch)
@@ -148,40 +146,9 @@ async fn ask_brokers(mirrors: &Mirrors, name: &str, rechecks: bool) -> Gathered 
         gathered.partitions.extend(page.partitions.into_iter().filter(is_current));
         gathered.offsets_age_ms = gathered.offsets_age_ms.or(page.offsets_age_ms);
         gathered.problems.extend(page.problems);
-        gathered.warnings.extend(page.warnings.into_iter().filter(|it| !stored.contains(it)));
+        gathered.warnings.extend(page.warnings);
     }
     gathered
-}
-
-/// The names of those of these topics that have a halted partition, each with the reason.
-pub(super) fn stopped<'a>(
-    image: &'a Image,
-    topics: impl Iterator<Item = &'a Arc<Topic>>,
-) -> impl Iterator<Item = (&'a str, String)> {
-    let of_topic = |topic: &'a Arc<Topic>| {
-        let reason = |partition| {
-            let reason = image.halted(TopicPartition { topic_id: topic.id, partition })?;
-            Some((&*topic.name, format!("{}/{partition} has stopped: {reason}", topic.name)))
-        };
-        (0..topic.partition_count()).find_map(reason)
-    };
-    topics.filter_map(of_topic).take(FINDINGS_MAX)
-}
-
-/// Why partitions of these topics are halted, and what to do.
-pub(super) fn halted<'a>(
-    image: &'a Image,
-    mirror: &str,
-    topics: impl Iterator<Item = &'a Arc<Topic>>,
-) -> Vec<String> {
-    let with_cure = |(name, problem)| {
-        format!(
-            "{problem}; replace the copy with `tidemark mirror resync {mirror} {name}`, or keep it, \
-             without the source's later records, with `tidemark mirror promote {mirror} --force \
-             --topics {name}`"
-        )
-    };
-    stopped(image, topics).map(with_cure).collect()
 }
 
 pub(super) fn summary(image: &Image, topic: &Topic, gathered: &Gathered) -> MirrorTopic {
@@ -216,12 +183,12 @@ pub(crate) async fn describe(mirrors: &Mirrors) -> DescribeMirrorsResponse {
     let room = REQUEST_PARTITIONS_MAX / image.mirrors().count().max(1);
     let describe = async |name: &str| {
         let (gathered, mirror) = (gather(mirrors, name).await, image.mirror(name)?);
-        let topics = || image.topics_of_mirror(name).map(|(topic, _)| topic);
+        let topics = image.topics_of_mirror(name);
         let mut status = MirrorStatus::default();
         name.clone_into(&mut status.name);
         (status.config, status.cluster_id) = (mirror.config.clone(), mirror.cluster_id.clone());
         status.supervisor = supervisor(&image, name).map(|(broker, _)| broker);
-        status.topics = topics().map(|topic| summary(&image, topic, &gathered)).collect();
+        status.topics = topics.map(|(topic, _)| summary(&image, topic, &gathered)).collect();
         status
             .topics
             .sort_by_cached_key(|it| (it.lag_records.map(std::cmp::Reverse), it.name.clone()));
@@ -232,9 +199,18 @@ pub(crate) async fn describe(mirrors: &Mirrors) -> DescribeMirrorsResponse {
             status.copied_acls = count(copied.rules.len());
             status.copied_quotas = count(copied.quotas.len());
         }
-        status.problems = [halted(&image, name, topics()), gathered.problems].concat();
+        let stored = [findings::halted(&image, name), findings::stored(&image, name)].concat();
+        let Verdict { blockers, mut warnings, .. } = Invocation::STATUS.judge(&stored);
+        // The others' warnings need room too.
+        if warnings.len() > FINDINGS_MAX / 2 {
+            warnings.truncate(FINDINGS_MAX / 2);
+            warnings
+                .push(format!("`tidemark mirror promote {name} --dry-run` lists further findings"));
+        }
+        status.offsets_age_ms = gathered.offsets_age_ms;
+        status.problems = [blockers, gathered.problems].concat();
         status.problems.truncate(FINDINGS_MAX);
-        (status.offsets_age_ms, status.warnings) = (gathered.offsets_age_ms, gathered.warnings);
+        status.warnings = [warnings, gathered.warnings].concat();
         status.warnings.truncate(FINDINGS_MAX);
         Some(status)
     };
@@ -293,5 +269,5 @@ fn count_problems(image: &Image, state: &State) -> usize {
         .iter()
         .filter(|(id, it)| it.problem().or(image.halted(**id)).is_some())
         .count();
-    stopped + lock(&state.report).findings.values().map(|it| it.problems.len()).sum::<usize>()
+    stopped + lock(&state.report).verdicts.values().map(|it| it.blockers.len()).sum::<usize>()
 }

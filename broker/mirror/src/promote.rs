@@ -1,5 +1,7 @@
 //! Makes a mirror's topics writable: after checking that nothing is left at the source, or by force.
-//! A dry run takes the same steps, up to the first that cannot be undone.
+//! A dry run finds the same, and changes nothing.
+
+mod drain;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,37 +9,32 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join;
 use tidemark_controller::{
-    AccessChange, ChangeMirror, Fences, Image, MirrorPhase, MirroredTopic, Reverted, Topic,
-    mirror_facts::FactChange, names::quote,
+    AccessChange, ChangeMirror, Fences, Image, MirrorPhase, MirroredTopic, Topic,
+    mirror_facts::FactChange,
 };
 use tidemark_mirror_core::{
-    drain::{self, SourceLog},
     kafka::{Limit, Wanted},
+    verdict::{Command, Finding, Invocation, Kind, Verdict},
 };
 use tidemark_protocol::{
-    ErrorCode, Failure, Offset, TimestampMs, TopicId, TopicPartition,
+    ErrorCode, Failure, Offset, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
-    messages::{ChangeMirrorResponse, PromotionOptions, RestoredWrites},
+    messages::{ChangeMirrorResponse, MirrorConfig, MirrorWaiver, PromotionOptions},
     wildcard,
 };
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::{
     Mirrors, access,
-    client::{Client, Origin, copied_partitions, source_of},
-    inventory::{self, LeftBehind},
-    leaders::Assumed,
-    offsets::{self, Reading, removed},
-    progress::{FINDINGS_MAX, Gathered, gather, halted, recheck, stopped, summary},
-    some_of, standby, stored,
-    supervisor::{Findings, own_epoch},
-    topics,
+    client::{Client, Origin},
+    findings, inventory,
+    offsets::log_starts,
+    progress::{Gathered, gather, summary},
+    standby, stored,
+    supervisor::own_epoch,
 };
 
-/// How long the source must have had no new record and no new offset.
-const QUIET: Duration = Duration::from_secs(1);
 /// How long the response waits for the list of what the source keeps.
 const INVENTORY_TIMEOUT: Duration = Duration::from_secs(5);
 const LOST_TRANSACTIONS: &str = "the last transactions may be lost, so restore Flink jobs with an \
@@ -54,17 +51,29 @@ pub(crate) type EndAudit = Box<dyn FnOnce(Option<&Failure>) + Send>;
 struct Promotion<'a> {
     mirrors: &'a Mirrors,
     name: &'a str,
+    config: &'a MirrorConfig,
     options: &'a PromotionOptions,
-    audit: AuditChange<'a>,
+    waivers: Vec<MirrorWaiver>,
+    findings: Vec<Finding>,
+    /// The changes of ACLs that a dry run has not stored.
+    unstored_access: access::Inspection,
     response: ChangeMirrorResponse,
 }
 
-/// The state of a source that is quiet and copied.
-struct Drained {
+/// What a planned promotion has read at the source.
+struct SourceLogs {
     partitions: Partitions,
     ends: Ends,
     /// The topics that it has deleted.
     deleted: BTreeSet<Arc<str>>,
+}
+
+/// What a promotion changes.
+struct Plan {
+    image: Arc<Image>,
+    topics: Vec<TopicId>,
+    fences: Fences,
+    begin: FactChange,
 }
 
 /// Fails unless each pattern matches a topic of the mirror, promoted or not.
@@ -100,304 +109,144 @@ pub(crate) async fn promote(
     mirrors: &Mirrors,
     name: &str,
     options: &PromotionOptions,
+    waivers: Vec<MirrorWaiver>,
     audit: AuditChange<'_>,
 ) -> Result<ChangeMirrorResponse, Failure> {
     let PromotionOptions { topics: ref patterns, force, dry_run: is_dry, .. } = *options;
     let image = mirrors.node.image();
     let mirror = image.require_mirror(name)?;
     require_matches(&image, name, patterns)?;
+    let ((findings, unstored_access, response), config) = (Default::default(), &mirror.config);
     let mut promotion =
-        Promotion { mirrors, name, options, audit, response: ChangeMirrorResponse::default() };
+        Promotion { mirrors, name, config, options, waivers, findings, unstored_access, response };
     promotion.response.cluster_id.clone_from(&mirror.cluster_id);
-    let mut client = mirrors.client(name, Origin::of(mirror));
-    let mut drained = None;
-    if !force && !mirror.is_ending {
+    let (mut client, mut logs) = (mirrors.client(name, Origin::of(mirror)), None);
+    if force && !mirror.is_ending {
+        promotion.findings.push(standby::abandon(mirrors, is_dry).await?);
+    } else if !mirror.is_ending {
         let epoch = own_epoch(mirrors, &image, name).ok_or_else(|| {
-            Failure::new(
-                ErrorCode::NotCoordinator,
-                format!("another broker supervises mirror {name}"),
-            )
+            let message = format!("another broker supervises mirror {name}");
+            Failure::new(ErrorCode::NotCoordinator, message)
         })?;
         match Box::pin(promotion.drain(&mut client, epoch)).await {
-            Ok(state) => drained = Some(state),
-            Err(mut blockers) => {
-                blockers.truncate(FINDINGS_MAX);
-                promotion.response.blockers = blockers;
-                if !is_dry {
-                    return Ok(promotion.response);
-                }
-            }
+            Ok(read) => logs = Some(read),
+            Err(why) => promotion.findings.push(Kind::Unavailable.of_mirror(why)),
         }
     }
-    if force && !mirror.is_ending {
-        promotion.response.add_notes([standby::abandon(mirrors, is_dry).await?]);
-    }
-    promotion.open(drained.as_ref()).await?;
-    if !is_dry && !promotion.response.blockers.is_empty() {
-        return Ok(promotion.response);
-    }
-    if let Some(Drained { partitions, ends, .. }) = drained.as_ref().filter(|_| !is_dry) {
-        promotion.look_back(&mut client, partitions, ends).await;
-    }
-    let mut left_behind = None;
-    // The client has metadata only if the source has responded.
-    if !client.cluster.id.is_empty() && !force {
-        let inspecting = inventory::left_behind(&mut client, &image, &mirror.config);
-        left_behind = timeout(INVENTORY_TIMEOUT, inspecting).await.ok();
-        if patterns.is_empty() {
-            let sizes = timeout(INVENTORY_TIMEOUT, stored::sizes(&mut client)).await;
-            let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
-            let hidden = stored::hidden(&mut client, &mirror.config, &sizes);
-            promotion.response.warnings.extend(hidden);
+    let plan = promotion.plan(logs.as_ref()).await;
+    let is_blocked = promotion.verdict().is_blocked();
+    if !is_dry && !is_blocked {
+        promotion.carry_out(plan, audit).await?;
+        if let Some(SourceLogs { partitions, ends, .. }) = &logs {
+            promotion.look_back(&mut client, partitions, ends).await;
         }
     }
-    let left_behind = left_behind.unwrap_or_else(|| LeftBehind::uninspected(&mirror.config));
-    let (mut response, mut seen) = (promotion.response, BTreeSet::new());
-    left_behind.add_to(&mut response);
-    response.warnings.retain(|warning| seen.insert(warning.clone()));
-    response.topics.truncate(REQUEST_PARTITIONS_MAX);
-    Ok(response)
+    if is_dry || !is_blocked {
+        Box::pin(promotion.list_left_behind(&mut client, &image)).await;
+    }
+    promotion.verdict().write_to(&mut promotion.response);
+    promotion.response.topics.truncate(REQUEST_PARTITIONS_MAX);
+    Ok(promotion.response)
 }
 
-impl<'a> Promotion<'a> {
-    /// The users whose writes the operator wants restored.
-    fn writers(&self) -> &'a [String] {
-        match &self.options.restored_writes {
-            RestoredWrites::Users(users) => users,
-            _ => &[],
-        }
+impl Promotion<'_> {
+    fn verdict(&self) -> Verdict {
+        let command = if self.options.force { Command::ForcedPromote } else { Command::Promote };
+        let invocation =
+            Invocation { command, topics: &self.options.topics, waivers: &self.waivers };
+        invocation.judge(&self.findings)
     }
 
-    /// Takes the warnings of a final round. Returns the blockers.
-    fn take(&mut self, Findings { mut problems, warnings, local_access }: Findings) -> Vec<String> {
-        self.response.warnings.extend(warnings);
-        if self.options.refuses_local_access {
-            self.response.warnings.retain(|it| !local_access.contains(it));
-            problems.extend(local_access);
-        } else {
-            self.response.warnings.extend(local_access);
-        }
-        problems
-    }
-
-    /// Copies topics, settings and ACLs once more. Returns the blockers.
-    async fn follow(&mut self, client: &mut Client) -> Result<Vec<String>, String> {
-        client.refresh().await?;
-        let mut findings = topics::follow(self.mirrors, self.name, client, false).await?;
-        let image = self.mirrors.node.image();
-        let chosen = chosen(&image, self.name, &self.options.topics);
-        let topics = chosen.iter().map(|(topic, _)| &*topic.name).collect();
-        let writers = access::Writers { users: self.writers(), topics };
-        let surprises =
-            access::copy(self.mirrors, self.name, client, &writers, &mut findings).await?;
-        findings.warnings.extend(surprises);
-        if !self.options.topics.is_empty() {
-            // They may be about other topics.
-            findings.warnings.append(&mut findings.problems);
-        }
-        Ok(self.take(findings))
-    }
-
-    /// Stores the final offsets, or says why the source is not drained.
-    async fn drain(&mut self, client: &mut Client, epoch: u32) -> Result<Drained, Vec<String>> {
-        let (mirrors, name) = (self.mirrors, self.name);
-        let one = |problem| vec![problem];
-        let mut blockers = self.follow(client).await.map_err(one)?;
-        let (image, cluster) = (mirrors.node.image(), Arc::clone(&client.cluster));
-        let config = &image.require_mirror(name).map_err(|it| one(it.message))?.config;
-        let groups = &config.groups;
-        let deleted = topics::absent(client, &image, name).await.map_err(one)?.deleted;
-        let mut chosen = chosen(&image, name, &self.options.topics);
-        chosen.retain(|(topic, state)| {
-            state.phase == MirrorPhase::Copying && !deleted.contains(&topic.name)
-        });
-        blockers.extend(halted(&image, name, chosen.iter().map(|(topic, _)| *topic)));
-        let is_alike = |(topic, state): (&Arc<Topic>, _)| {
-            source_of(&cluster, topic, state)
-                .is_some_and(|it| it.partitions.len() == topic.partitions.len())
-        };
-        let unlike: Vec<_> =
-            chosen.iter().filter(|it| !is_alike(**it)).map(|it| &it.0.name).collect();
-        if !unlike.is_empty() {
-            blockers.push(format!(
-                "the source has replaced {}, or does not describe it; promote those with --force",
-                some_of(unlike)
-            ));
-        }
-        let names = chosen.iter().map(|(topic, _)| Arc::clone(&topic.name)).collect();
-        let partitions = copied_partitions(&image, &cluster, chosen);
-        let starts = client.limits(&partitions, Limit::Start).await.map_err(one)?;
-        let ends = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
-        let before = offsets::read(mirrors, client, &partitions, groups, true).await;
-        let before = before.map_err(one)?;
-        if blockers.is_empty() || self.options.dry_run {
-            // Equal ends do not show that a topic without an id is still the one that was copied.
-            join(sleep(QUIET), recheck(mirrors, name, ends.keys().copied().collect())).await;
-        }
-        let reading = offsets::read(mirrors, client, &partitions, groups, true).await;
-        let mut reading = reading.map_err(one)?;
-        let later = client.limits(&partitions, Limit::HighWatermark).await.map_err(one)?;
-        let wanted = partitions.iter().map(|(.., wanted)| wanted).collect();
-        let (origin, former) = (&client.origin, &client.seen_addresses());
-        let assumed = Assumed { origin, cluster: &cluster, partitions: wanted, former };
-        blockers.extend(assumed.confirm(&mirrors.node).await.err());
-        match client.confirm_controller().await {
-            Ok(warning) => self.response.warnings.extend(warning),
-            Err(blocker) => blockers.push(blocker),
-        }
-        let gathered = gather(mirrors, name).await;
-        blockers.extend(undrained(&partitions, &starts, &ends, &later, &gathered));
-        self.response.warnings.extend(shorter(&partitions, &starts, &gathered));
-        blockers.extend(still_committing(&before, &reading));
-        blockers.extend_from_slice(&reading.problems);
-        if reading.problems.is_empty() {
-            let copied = &gathered.partitions;
-            let unread = removed::find(mirrors, name, client, &mut reading, &partitions, copied);
-            blockers.extend(unread.await.map_err(one)?);
-        }
-        self.response.warnings.extend(reading.members_warning());
-        self.response.groups = reading.groups.len().try_into().unwrap_or(u32::MAX);
-        // After the records, whose schemas were registered before them.
-        if blockers.is_empty() || self.options.dry_run {
-            let found = Box::pin(standby::drain(mirrors, name, config, client, names)).await;
-            blockers.extend(self.take(found));
-        }
-        if !blockers.is_empty() {
-            return Err(blockers);
-        }
-        self.confirm_adoptions().await.map_err(one)?;
-        // The next round would store them too, so a dry run may.
-        let stored = offsets::store(mirrors, name, epoch, reading, &gathered.partitions);
-        self.response.warnings.extend(stored.await.map_err(one)?);
-        Ok(Drained { partitions, ends, deleted })
-    }
-
-    /// The chosen topics that would get back the settings from before their adoption.
-    fn unconfirmed_adoptions(&self) -> Option<String> {
-        let image = self.mirrors.node.image();
-        let mut chosen = chosen(&image, self.name, &self.options.topics);
-        chosen.retain(|(topic, _)| !image.cleanup_to_restore(topic).is_empty());
-        (!chosen.is_empty()).then(|| some_of(chosen.iter().map(|(topic, _)| &topic.name)))
-    }
-
-    /// A planned promotion must leave the topics with the source's settings.
-    async fn confirm_adoptions(&self) -> Result<(), String> {
-        if self.unconfirmed_adoptions().is_some() {
-            topics::note_completeness(self.mirrors, self.name).await;
-        }
-        let blocker =
-            |topics| Err(format!("{topics}: not known to have caught up since its adoption"));
-        self.unconfirmed_adoptions().map_or(Ok(()), blocker)
-    }
-
-    /// Describes the promotion. Unless it is a dry run, begins it and waits for its end; with `drained`,
-    /// only if that has all the topics.
-    async fn open(&mut self, drained: Option<&Drained>) -> Result<(), Failure> {
-        let (mirrors, name, is_forced) = (self.mirrors, self.name, self.options.force);
+    /// Describes the promotion, and adds the findings that the metadata has.
+    async fn plan(&mut self, logs: Option<&SourceLogs>) -> Plan {
+        let (mirrors, name, options) = (self.mirrors, self.name, self.options);
         let gathered = gather(mirrors, name).await;
         let (image, now_ms) = (mirrors.node.image(), mirrors.node.clock.wall_ms());
-        let mut chosen = chosen(&image, name, &self.options.topics);
+        let mut chosen = chosen(&image, name, &options.topics);
         chosen.sort_by_key(|(topic, _)| &topic.name);
-        let is_drained = |(topic, state): &(&Arc<Topic>, &MirroredTopic)| {
-            let last =
-                TopicPartition { topic_id: topic.id, partition: topic.partition_count() - 1 };
-            state.phase != MirrorPhase::Copying
-                || drained.is_none_or(|it| {
-                    it.ends.contains_key(&last) || it.deleted.contains(&topic.name)
-                })
-        };
-        if !chosen.iter().all(is_drained) {
-            return Err(Failure::new(
-                ErrorCode::NotReady,
-                "the source has new topics or partitions",
-            ));
-        }
-        let names: BTreeSet<_> = chosen.iter().map(|(topic, _)| &*topic.name).collect();
         self.response.topics =
             chosen.iter().map(|(topic, _)| summary(&image, topic, &gathered)).collect();
+        let topics: Vec<_> = chosen.iter().map(|(topic, _)| topic.id).collect();
+        // The promotion of the others has begun, and can only be completed.
         let copying = chosen.iter().filter(|(_, state)| state.phase == MirrorPhase::Copying);
-        let fences =
-            self.describe_fences(&image, &copying.map(|(it, _)| &*it.name).collect(), now_ms);
-        let undone = self.unconfirmed_adoptions().filter(|_| is_forced);
-        let warnings = &mut self.response.warnings;
-        warnings.extend(undone.map(|topics| {
-            format!(
-                "{topics}: the retention and cleanup policy from before the adoption apply again"
-            )
-        }));
-        // Those about a partition, such as offsets that the source deleted before they were copied. A
-        // planned promotion has newer findings about everything else.
-        let concerns = |warning: &String| {
-            let topic = warning.split_once('/').and_then(|(topic, _)| image.topic(topic));
-            topic.map_or(is_forced, |topic| names.contains(&*topic.name))
+        let copying: Vec<_> = copying.map(|(topic, _)| &***topic).collect();
+        if !copying.is_empty() {
+            self.findings.extend(findings::halted(&image, name));
+            self.findings.extend(findings::stored(&image, name));
+        }
+        if let Some(logs) = logs.filter(|_| !self.verdict().is_blocked()) {
+            self.findings.extend(logs.unread(&copying));
+        }
+        let names = copying.iter().map(|it| &*it.name).collect();
+        let (with_access, choice) =
+            (self.unstored_access.preview(&image), &options.restored_writes);
+        let (fences, found) = access::restrictions(&with_access, name, &names, choice, now_ms);
+        self.findings.extend(found);
+        if options.force {
+            self.describe_forced(&image, &copying, gathered).await;
+        }
+        // The CLI of 0.5.0 would take these for a question, and confirm them by itself.
+        if !self.verdict().is_blocked() {
+            self.response.restored_acls.clone_from(&fences.reverted);
+        }
+        let begin = FactChange::BeginPromotion {
+            mirror: name.to_owned(),
+            topics: (!options.topics.is_empty()).then(|| topics.clone()),
+            users: choice.users().to_vec(),
+            now_ms,
         };
-        warnings.extend(gathered.warnings.into_iter().filter(concerns));
-        if is_forced {
-            let stopped = stopped(&image, chosen.iter().map(|(topic, _)| *topic));
-            let problems = stopped.map(|(_, problem)| problem).chain(gathered.problems);
-            warnings.extend(problems.map(|it| format!("the mirror had a problem: {it}")));
-            warnings.push(LOST_TRANSACTIONS.to_owned());
-        }
-        if self.options.dry_run {
-            return Ok(());
-        }
-        if self.options.restored_writes == RestoredWrites::Ask && !fences.reverted.is_empty() {
-            self.response.blockers.push("the ACLs to restore are not confirmed".to_owned());
-            return Ok(());
-        }
-        let ids: Vec<_> = chosen.iter().map(|(topic, _)| topic.id).collect();
-        let is_ending = self.options.topics.is_empty();
-        let events: Vec<_> = fences.changes().iter().map(|it| (self.audit)(&image, it)).collect();
-        let begun = mirrors.submit(self.beginning((!is_ending).then(|| ids.clone()), now_ms)).await;
+        Plan { image: Arc::clone(&image), topics, fences, begin }
+    }
+
+    /// A forced promotion cannot read the source, so it repeats what the mirror has last seen.
+    async fn describe_forced(&mut self, image: &Image, topics: &[&Topic], gathered: Gathered) {
+        let undone = topics.iter().filter(|it| !image.cleanup_to_restore(it).is_empty());
+        let text = "the retention and cleanup policy from before the adoption apply again";
+        self.findings.extend(undone.map(|it| Kind::Caveat.of_topic(&it.name, text)));
+        let ids: BTreeSet<_> = topics.iter().map(|it| it.id).collect();
+        let starts = log_starts::of(&gathered.partitions, |topic| ids.contains(&topic));
+        self.findings.extend(log_starts::inspect(self.mirrors, self.name, &starts).await);
+        let problems = gathered.problems.iter().map(|it| format!("the mirror had a problem: {it}"));
+        let last =
+            gathered.warnings.into_iter().chain(problems).chain([LOST_TRANSACTIONS.to_owned()]);
+        self.findings.extend(last.map(|text| Kind::Caveat.of_mirror(text)));
+    }
+
+    /// Begins the promotion, and waits for its end.
+    async fn carry_out(&self, plan: Plan, audit: AuditChange<'_>) -> Result<(), Failure> {
+        let Plan { image, topics, fences, begin } = plan;
+        let events: Vec<_> = fences.changes().iter().map(|it| audit(&image, it)).collect();
+        let begun = self.mirrors.submit(ChangeMirror::Facts(begin)).await;
         for end in events {
             end(begun.as_ref().err());
         }
         begun?;
+        let is_ending = self.options.topics.is_empty();
         let is_open = |image: &Arc<Image>| {
-            ids.iter().all(|id| image.mirrored(*id).is_none())
-                && !(is_ending && image.mirror(name).is_some_and(|it| it.is_ending))
+            topics.iter().all(|id| image.mirrored(*id).is_none())
+                && !(is_ending && image.mirror(self.name).is_some_and(|it| it.is_ending))
         };
         // An error means that the broker is stopping, and the next supervisor goes on.
-        let opened = mirrors.node.images.clone().wait_for(is_open).await.map(drop);
+        let opened = self.mirrors.node.images.clone().wait_for(is_open).await.map(drop);
         opened.map_err(|_| Failure::new(ErrorCode::NotReady, "the broker is stopping"))
     }
 
-    /// Says which of the source's restrictions of writes are reverted, and which stay.
-    fn describe_fences(
-        &mut self,
-        image: &Image,
-        topics: &BTreeSet<&str>,
-        now_ms: TimestampMs,
-    ) -> Fences {
-        let named = self.writers();
-        let reverted = match self.options.restored_writes {
-            RestoredWrites::Users(_) => Reverted::Of(named),
-            _ => Reverted::by_default(self.options.force),
-        };
-        let fences = image.restrictions(self.name, topics, reverted, now_ms);
-        self.response.warnings.extend(access::describe_fences(&fences));
-        let unknown =
-            named.iter().filter(|user| !fences.reverted.iter().any(|it| it.user == **user));
-        let unknown: Vec<_> = unknown.map(|user| quote(user)).collect();
-        self.response.warnings.extend((!unknown.is_empty()).then(|| {
-            format!(
-                "nothing is restored for {}: in the last 24 hours, the mirror has copied no restriction that \
-                 can be reverted without allowing more than their earlier writes; see `tidemark user describe`",
-                some_of(unknown)
-            )
-        }));
-        self.response.restored_acls.clone_from(&fences.reverted);
-        fences
-    }
-
-    /// The change that begins the promotion.
-    fn beginning(&self, topics: Option<Vec<TopicId>>, now_ms: TimestampMs) -> ChangeMirror {
-        let (mirror, is_forced) = (self.name.to_owned(), self.options.force);
-        match self.options.restored_writes.clone() {
-            RestoredWrites::Users(users) => {
-                ChangeMirror::Facts(FactChange::BeginPromotion { mirror, topics, users, now_ms })
+    /// Adds what the source has and the mirror does not copy.
+    async fn list_left_behind(&mut self, client: &mut Client, image: &Image) {
+        let mut left_behind = None;
+        // The client has metadata only if the source has responded.
+        if !client.cluster.id.is_empty() && !self.options.force {
+            let inspecting = inventory::left_behind(client, image, self.config);
+            left_behind = timeout(INVENTORY_TIMEOUT, inspecting).await.ok();
+            if self.options.topics.is_empty() {
+                let sizes = timeout(INVENTORY_TIMEOUT, stored::sizes(client)).await;
+                let sizes = sizes.ok().and_then(Result::ok).unwrap_or_default();
+                self.findings.extend(stored::hidden(client, self.config, &sizes));
             }
-            _ => ChangeMirror::Promote { mirror, topics, is_forced, now_ms },
+        }
+        match left_behind {
+            Some(findings) => self.findings.extend(findings),
+            None => self.findings.extend(inventory::uninspected(self.config)),
         }
     }
 
@@ -419,54 +268,17 @@ impl<'a> Promotion<'a> {
     }
 }
 
-/// Why the copy does not have what the source has, given its log starts and two readings of its ends.
-fn undrained(
-    partitions: &Partitions,
-    starts: &Ends,
-    ends: &Ends,
-    later: &Ends,
-    gathered: &Gathered,
-) -> Vec<String> {
-    let mut by_reason: BTreeMap<&str, Vec<String>> = BTreeMap::new();
-    for (id, _, wanted) in partitions {
-        let is_of_platform = topics::is_of_platform(&wanted.topic);
-        let source =
-            SourceLog { start: &starts[id], end: &ends[id], later_end: &later[id], is_of_platform };
-        let Some(reason) = drain::obstacle(source, gathered.partitions.get(id)) else { continue };
-        by_reason.entry(reason).or_default().push(format!("{}/{}", wanted.topic, id.partition));
+impl SourceLogs {
+    /// The copies that have appeared or grown since they were read.
+    fn unread(&self, copies: &[&Topic]) -> Vec<Finding> {
+        let is_read = |topic: &Topic| {
+            let last =
+                TopicPartition { topic_id: topic.id, partition: topic.partition_count() - 1 };
+            self.ends.contains_key(&last) || self.deleted.contains(&topic.name)
+        };
+        let unread = copies.iter().filter(|it| !is_read(it));
+        unread
+            .map(|it| Kind::Behind.of_topic(&it.name, "has partitions that were not compared yet"))
+            .collect()
     }
-    let causes = if by_reason.is_empty() { &[][..] } else { &gathered.problems };
-    let reasons = by_reason.into_iter().map(|(why, names)| format!("{}: {why}", some_of(names)));
-    reasons.chain(causes.iter().cloned()).collect()
-}
-
-/// Names the partitions that begin later than the source's, as adopted ones can.
-fn shorter(partitions: &Partitions, starts: &Ends, gathered: &Gathered) -> Option<String> {
-    let describe = |(id, _, wanted): &(TopicPartition, i32, Wanted)| {
-        let (theirs, ours) = (*starts[id].as_ref().ok()?, gathered.partitions.get(id)?.log_start?);
-        (theirs < ours).then(|| format!("{}/{} below offset {ours}", wanted.topic, id.partition))
-    };
-    let names: Vec<_> = partitions.iter().filter_map(describe).collect();
-    (!names.is_empty()).then(|| {
-        format!(
-            "the source still has records that were deleted here: {}; `tidemark mirror resync` \
-             copies them again",
-            some_of(names)
-        )
-    })
-}
-
-/// Names the groups whose offsets differ between two readings.
-fn still_committing(
-    before: &Reading<TopicPartition>,
-    later: &Reading<TopicPartition>,
-) -> Option<String> {
-    let offsets_of =
-        |offsets: &Vec<(TopicPartition, _)>| offsets.iter().cloned().collect::<BTreeMap<_, _>>();
-    let moving = later.groups.iter().filter(|(group, offsets)| {
-        before.groups.get(*group).map(offsets_of) != Some(offsets_of(offsets))
-    });
-    let moving: Vec<_> = moving.map(|(group, _)| format!("{group:?}")).collect();
-    let groups = (!moving.is_empty()).then(|| some_of(moving))?;
-    Some(format!("group {groups} still commits at the source; stop its consumers"))
 }

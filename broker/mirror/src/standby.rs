@@ -6,6 +6,7 @@ mod queue_source;
 pub(crate) mod queue_store;
 mod queues;
 mod remote_registry;
+mod schema_findings;
 mod schema_source;
 mod schemas;
 pub(crate) mod serve;
@@ -24,18 +25,19 @@ use std::{
 
 use tidemark_controller::{Image, MirrorPhase};
 use tidemark_coordinator::registry::Catalog;
-use tidemark_mirror_core::kafka::ReadState;
+use tidemark_mirror_core::{
+    kafka::ReadState,
+    verdict::{Finding, Kind},
+};
 use tidemark_node::inventory::State;
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{MirrorConfig, StateRequest, StateResponse, state_digest},
+    messages::{GroupQueues, MirrorConfig, StateRequest, StateResponse, state_digest},
 };
 use tokio::{sync::Mutex, time::Instant};
 
 pub(super) use self::schemas::reserve_ids;
-use crate::{
-    Mirrors, client::Client, inventory::label, lock, source::Source, supervisor::Findings,
-};
+use crate::{Mirrors, client::Client, inventory::label, lock, source::Source};
 
 /// How often Kafka is asked about share groups. It cannot say that nothing has changed.
 const KAFKA_INTERVAL: Duration = Duration::from_secs(10);
@@ -77,6 +79,34 @@ enum Mode {
     Follow,
     /// Before a planned promotion. It relies on no earlier reading.
     Final,
+    /// Finds what `Final` would, and changes nothing.
+    Preview,
+}
+
+impl Mode {
+    fn stores(self) -> bool {
+        matches!(self, Self::Follow | Self::Final)
+    }
+
+    fn is_final(self) -> bool {
+        matches!(self, Self::Final | Self::Preview)
+    }
+}
+
+/// What a command is about.
+pub(super) struct Scope<'a> {
+    pub(super) name: &'a str,
+    pub(super) config: &'a MirrorConfig,
+    /// The topics to be copied, being copied, or being promoted.
+    pub(super) topics: BTreeSet<Arc<str>>,
+    /// Whether they are adopted, so that the users here must not allow more than the source's.
+    pub(super) is_adopted: bool,
+}
+
+impl<'a> Scope<'a> {
+    fn new(name: &'a str, config: &'a MirrorConfig, topics: BTreeSet<Arc<str>>) -> Self {
+        Self { name, config, topics, is_adopted: false }
+    }
 }
 
 /// Why a kind of state is not copied.
@@ -131,24 +161,18 @@ struct Round<'a> {
     config: &'a MirrorConfig,
     client: &'a mut Client,
     mode: Mode,
-    /// The topics that it is about: those to be copied, being copied, or being promoted.
     topics: BTreeSet<Arc<str>>,
-    findings: Findings,
+    is_adopted: bool,
+    findings: Vec<Finding>,
     /// What may pass, such as an election.
     failures: Vec<String>,
 }
 
 impl<'a> Round<'a> {
-    fn new(
-        mirrors: &'a Mirrors,
-        name: &'a str,
-        config: &'a MirrorConfig,
-        client: &'a mut Client,
-        mode: Mode,
-        topics: BTreeSet<Arc<str>>,
-    ) -> Self {
-        let (findings, failures) = Default::default();
-        Self { mirrors, name, config, client, mode, topics, findings, failures }
+    fn new(mirrors: &'a Mirrors, scope: Scope<'a>, client: &'a mut Client, mode: Mode) -> Self {
+        let (Scope { name, config, topics, is_adopted }, (findings, failures)) =
+            (scope, Default::default());
+        Self { mirrors, name, config, client, mode, topics, is_adopted, findings, failures }
     }
 
     /// `None`: the source is Kafka, or an earlier release.
@@ -162,10 +186,8 @@ impl<'a> Round<'a> {
         let (mirrors, name, config, known) = (self.mirrors, self.name, self.config, &*memory);
         let has_same = async |mut client: Client| {
             let mut other = D::default();
-            let topics = BTreeSet::new();
-            other
-                .read(&mut Round::new(mirrors, name, config, &mut client, Mode::Check, topics))
-                .await?;
+            let scope = Scope::new(name, config, BTreeSet::new());
+            other.read(&mut Round::new(mirrors, scope, &mut client, Mode::Check)).await?;
             Ok(other.is_same(known))
         };
         let confirmed = self.client.confirm(label(D::STATE), has_same).await;
@@ -182,11 +204,15 @@ impl<'a> Round<'a> {
         state_digest(&self.client.cluster.id)
     }
 
+    fn warn(&mut self, text: impl Into<String>) {
+        self.findings.push(Kind::Caveat.of_mirror(text));
+    }
+
     fn note(&mut self, state: State, outcome: Result<(), Obstacle>) {
         match outcome {
             Ok(()) => {}
             Err(Obstacle::Unavailable(why)) => {
-                self.findings.warnings.push(format!("not copying {}: {why}", label(state)));
+                self.warn(format!("not copying {}: {why}", label(state)));
             }
             Err(Obstacle::Failed(why)) => {
                 self.failures.push(format!("the mirror cannot copy {}: {why}", label(state)));
@@ -210,9 +236,9 @@ impl<'a> Round<'a> {
         self.note(State::QueueProgress, outcome);
     }
 
-    /// Its findings, in which every failure is a problem.
-    fn finish(mut self) -> Findings {
-        self.findings.problems.append(&mut self.failures);
+    /// Its findings, with one for each failure.
+    fn finish(mut self) -> Vec<Finding> {
+        self.findings.extend(self.failures.into_iter().map(|why| Kind::Behind.of_mirror(why)));
         self.findings
     }
 }
@@ -245,12 +271,12 @@ pub(super) async fn follow(
     name: &str,
     client: &mut Client,
     part: Part,
-) -> Result<Findings, String> {
+) -> Result<Vec<Finding>, String> {
     let (image, state, began) = (mirrors.node.image(), mirrors.state(name), Instant::now());
     let config = image.require_mirror(name).map_err(|failure| failure.message)?.config.clone();
     let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let topics = copying.map(|(topic, _)| Arc::clone(&topic.name)).collect();
-    let mut round = Round::new(mirrors, name, &config, client, Mode::Follow, topics);
+    let mut round = Round::new(mirrors, Scope::new(name, &config, topics), client, Mode::Follow);
     match part {
         Part::Definitions => {
             round.copy_definitions(&mut *state.standby.definitions.lock().await).await;
@@ -265,17 +291,27 @@ pub(super) async fn follow(
     if round.failures.is_empty() { Ok(round.findings) } else { Err(round.failures.join("; ")) }
 }
 
-/// The final copy before these topics are promoted. Its problems block the promotion. It stores only what
-/// the next round would, so a dry run may call it too.
+/// What [`drain`] would find.
+pub(super) async fn preview(
+    mirrors: &Mirrors,
+    scope: Scope<'_>,
+    client: &mut Client,
+) -> Vec<Finding> {
+    let state = mirrors.state(scope.name);
+    let mut round = Round::new(mirrors, scope, client, Mode::Preview);
+    round.copy_definitions(&mut *state.standby.definitions.lock().await).await;
+    round.copy_queues(&mut queues::Memory::default()).await;
+    round.finish()
+}
+
+/// The final copy before these topics are promoted. Their records must have been copied.
 pub(super) async fn drain(
     mirrors: &Mirrors,
-    name: &str,
-    config: &MirrorConfig,
+    scope: Scope<'_>,
     client: &mut Client,
-    topics: BTreeSet<Arc<str>>,
-) -> Findings {
-    let state = mirrors.state(name);
-    let mut round = Round::new(mirrors, name, config, client, Mode::Final, topics);
+) -> Vec<Finding> {
+    let state = mirrors.state(scope.name);
+    let mut round = Round::new(mirrors, scope, client, Mode::Final);
     round.copy_definitions(&mut *state.standby.definitions.lock().await).await;
     state.standby.is_awaited.store(true, Ordering::Relaxed);
     let mut memory = state.standby.queues.lock().await;
@@ -291,27 +327,30 @@ pub(super) async fn offers_users(client: &mut Client) -> Result<bool, String> {
     Ok(is_verified && client.version(&request).await?.is_ok())
 }
 
-/// What a mirror of these topics would find, and the source's schemas for [`reserve_ids`].
-pub(super) async fn check(
-    mirrors: &Mirrors,
-    name: &str,
-    config: &MirrorConfig,
-    client: &mut Client,
-    topics: BTreeSet<Arc<str>>,
-) -> (Findings, Catalog) {
-    let mut round = Round::new(mirrors, name, config, client, Mode::Check, topics);
-    let mut memory = Definitions::default();
-    round.copy_definitions(&mut memory).await;
-    round.copy_queues(&mut queues::Memory::default()).await;
-    (round.finish(), memory.schemas.into_source())
+/// What a mirror would find, and what the source has.
+pub(super) struct Checked {
+    pub(super) findings: Vec<Finding>,
+    /// For [`reserve_ids`].
+    pub(super) catalog: Catalog,
+    pub(super) queues: Vec<GroupQueues>,
 }
 
-/// What a forced promotion does instead of [`drain`]. Returns a warning.
-pub(super) async fn abandon(mirrors: &Mirrors, is_dry: bool) -> Result<String, Failure> {
+pub(super) async fn check(mirrors: &Mirrors, scope: Scope<'_>, client: &mut Client) -> Checked {
+    let mut round = Round::new(mirrors, scope, client, Mode::Check);
+    let (mut definitions, mut queues) = (Definitions::default(), queues::Memory::default());
+    round.copy_definitions(&mut definitions).await;
+    round.copy_queues(&mut queues).await;
+    let (catalog, queues) = (definitions.schemas.into_source(), queues.into_source());
+    Checked { findings: round.finish(), catalog, queues }
+}
+
+/// What a forced promotion does instead of [`drain`].
+pub(super) async fn abandon(mirrors: &Mirrors, is_dry: bool) -> Result<Finding, Failure> {
     if !is_dry {
         reserve_ids(mirrors, &Catalog::default()).await?;
     }
-    Ok("schemas, group settings, queue progress and users were not compared with the source, and are \
-        as the mirror last copied them, if it could"
-        .to_owned())
+    Ok(Kind::Information.of_mirror(
+        "schemas, group settings, queue progress and users were not compared with the source, and are \
+         as the mirror last copied them, if it could",
+    ))
 }

@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_controller::names::quote;
-use tidemark_mirror_core::{kafka::DescribeLogDirs, rights::Right};
+use tidemark_mirror_core::{
+    kafka::DescribeLogDirs,
+    rights::Right,
+    verdict::{Finding, Kind},
+};
 use tidemark_protocol::{PartitionIndex, messages::MirrorConfig};
 use tokio::time::timeout;
 
@@ -39,7 +43,7 @@ pub(super) async fn sizes(client: &mut Client) -> Result<Sizes, String> {
 }
 
 /// A warning about the selected topics that the source's user may not describe.
-pub(super) fn hidden(client: &mut Client, config: &MirrorConfig, sizes: &Sizes) -> Option<String> {
+pub(super) fn hidden(client: &mut Client, config: &MirrorConfig, sizes: &Sizes) -> Option<Finding> {
     let is_hidden = |name: &&String| {
         !client.cluster.topics.contains_key(name.as_str())
             && !KAFKA_INTERNAL.contains(&name.as_str())
@@ -51,10 +55,10 @@ pub(super) fn hidden(client: &mut Client, config: &MirrorConfig, sizes: &Sizes) 
         client.missing_rights.add(Right::DescribeTopicConfigs, name);
     }
     (!names.is_empty()).then(|| {
-        format!(
+        Kind::Caveat.of_mirror(format!(
             "{}: the source's user may not describe it, so it is not copied; grant the ACLs `Read` \
              and `DescribeConfigs` there, or exclude it",
             some_of(names.iter().map(|name| quote(name)))
-        )
+        ))
     })
 }

@@ -7,9 +7,10 @@ use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
 use futures_util::{StreamExt as _, stream};
 use tidemark_controller::{
-    ChangeMirror, Image, MirrorPhase,
+    ChangeMirror, Image, MirrorPhase, Topic,
     mirror_facts::{FactChange, Seal},
 };
+use tidemark_mirror_core::verdict::{Finding, Invocation, Kind, Verdict};
 use tidemark_node::coordinators::topics::{GROUPS, partition_of};
 use tidemark_protocol::{BrokerId, LeaderEpoch, TopicPartition};
 use tokio::time::{Instant, sleep};
@@ -17,10 +18,12 @@ use tokio::time::{Instant, sleep};
 use crate::{
     Mirrors, access,
     client::{Client, Origin},
-    findings, lock, offsets, pace,
+    findings, lock,
+    offsets::{self, log_starts},
+    pace,
     progress::gather,
     standby::{self, Part},
-    topics,
+    topics::{self, Pass},
 };
 
 /// The pause between two rounds. It is longer if they would take more than a fifth of the time.
@@ -32,26 +35,10 @@ pub(super) const CHANGES_IN_FLIGHT: usize = 32;
 /// A failure is reported once it has lasted this long, unlike an election at the source.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 
-/// What a round has found.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Findings {
-    pub(super) problems: Vec<String>,
-    pub(super) warnings: Vec<String>,
-    /// How this cluster may allow more than the source, which blocks a fail-back. Some are warnings too.
-    pub(super) local_access: Vec<String>,
-}
-
-impl Findings {
-    pub(super) fn add_local_access(&mut self, warning: String) {
-        self.warnings.push(warning.clone());
-        self.local_access.push(warning);
-    }
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Report {
     /// By the kind of round.
-    pub(super) findings: BTreeMap<&'static str, Findings>,
+    pub(super) verdicts: BTreeMap<&'static str, Verdict>,
     /// When the stored group offsets were read.
     pub(super) offsets_read_at: Option<Instant>,
     /// The same for the progress of share groups.
@@ -96,11 +83,11 @@ pub(crate) async fn run(mirrors: &Mirrors, name: &str) {
         tokio::select! {
             biased;
             () = ended => {}
-            never = complete_promotions(mirrors, name) => match never {},
-            never = repeat(mirrors, name, &origin, Kind::Topics) => match never {},
-            never = repeat(mirrors, name, &origin, Kind::Offsets(epoch)) => match never {},
-            never = repeat(mirrors, name, &origin, Kind::Standby(Part::Definitions)) => match never {},
-            never = repeat(mirrors, name, &origin, Kind::Standby(Part::Queues)) => match never {},
+            never = complete_promotions(mirrors, name, epoch) => match never {},
+            never = repeat(mirrors, name, &origin, Task::Topics) => match never {},
+            never = repeat(mirrors, name, &origin, Task::Offsets(epoch)) => match never {},
+            never = repeat(mirrors, name, &origin, Task::Standby(Part::Definitions)) => match never {},
+            never = repeat(mirrors, name, &origin, Task::Standby(Part::Queues)) => match never {},
         }
         *lock(&mirrors.state(name).report) = Report::default();
         mirrors.state(name).standby.forget();
@@ -108,27 +95,27 @@ pub(crate) async fn run(mirrors: &Mirrors, name: &str) {
 }
 
 #[derive(Clone, Copy)]
-enum Kind {
+enum Task {
     Topics,
     Offsets(LeaderEpoch),
     Standby(Part),
 }
 
-async fn repeat(mirrors: &Mirrors, name: &str, origin: &Origin, kind: Kind) -> Infallible {
+async fn repeat(mirrors: &Mirrors, name: &str, origin: &Origin, task: Task) -> Infallible {
     let (mut client, mut failing_since) = (mirrors.client(name, origin.clone()).paced(), None);
     // A forced promotion must still report these when the source is gone.
-    let mut last = Findings::default();
-    let label = match kind {
-        Kind::Topics => "topics",
-        Kind::Offsets(_) => "offsets",
-        Kind::Standby(Part::Definitions) => "schemas",
-        Kind::Standby(Part::Queues) => "queues",
+    let mut last = Vec::new();
+    let label = match task {
+        Task::Topics => "topics",
+        Task::Offsets(_) => "offsets",
+        Task::Standby(Part::Definitions) => "schemas",
+        Task::Standby(Part::Queues) => "queues",
     };
     loop {
         let began = Instant::now();
-        let outcome = Box::pin(round(mirrors, name, &mut client, kind)).await;
+        let outcome = Box::pin(round(mirrors, name, &mut client, task)).await;
         let (mut took, state) = (began.elapsed(), mirrors.state(name));
-        if matches!(kind, Kind::Offsets(_)) {
+        if matches!(task, Task::Offsets(_)) {
             // Waiting for records costs the source nothing.
             took = took.saturating_sub(lock(&state.report).offsets_wait.took);
         }
@@ -140,20 +127,17 @@ async fn repeat(mirrors: &Mirrors, name: &str, origin: &Origin, kind: Kind) -> I
         };
         let findings = match outcome {
             Ok(findings) => {
-                last = findings.clone();
+                last.clone_from(&findings);
                 Some(findings)
             }
             Err(_) if failing_since.is_some_and(|since| since.elapsed() < REPORT_AFTER) => None,
-            Err(problem) => {
-                let mut findings = last.clone();
-                findings.problems.insert(0, problem);
-                Some(findings)
-            }
+            Err(problem) => Some([&[Kind::Unavailable.of_mirror(problem)], &last[..]].concat()),
         };
         if let Some(findings) = findings {
-            let before = lock(&state.report).findings.insert(label, findings.clone());
-            let known = before.unwrap_or_default().problems;
-            for problem in findings.problems.iter().filter(|it| !known.contains(it)) {
+            let verdict = Invocation::STATUS.judge(&findings);
+            let before = lock(&state.report).verdicts.insert(label, verdict.clone());
+            let known = before.unwrap_or_default().blockers;
+            for problem in verdict.blockers.iter().filter(|it| !known.contains(it)) {
                 tracing::warn!(mirror = name, "{problem}");
             }
         }
@@ -165,30 +149,32 @@ async fn round(
     mirrors: &Mirrors,
     name: &str,
     client: &mut Client,
-    kind: Kind,
-) -> Result<Findings, String> {
+    task: Task,
+) -> Result<Vec<Finding>, String> {
     if mirrors.node.image().mirror(name).is_none_or(|mirror| mirror.is_ending) {
-        return Ok(Findings::default());
+        return Ok(Vec::new());
     }
-    if let Kind::Offsets(epoch) = kind {
+    if let Task::Offsets(epoch) = task {
         client.refresh().await?;
         return offsets::copy(mirrors, name, client, epoch).await;
     }
-    if let Kind::Standby(part) = kind {
+    if let Task::Standby(part) = task {
         client.refresh().await?;
         return standby::follow(mirrors, name, client, part).await;
     }
     topics::note_completeness(mirrors, name).await;
     client.refresh().await?;
-    let mut findings = topics::follow(mirrors, name, client, false).await?;
-    access::copy(mirrors, name, client, &access::Writers::default(), &mut findings).await?;
-    findings.warnings.extend(client.watch_controller().await?);
-    findings.warnings.extend(findings::written_after_promotion(mirrors, name, client).await);
+    let mut findings = topics::follow(mirrors, name, client, Pass::Follow).await?;
+    let absent = topics::absent(client, &mirrors.node.image(), name).await?;
+    findings.extend(topics::describe_absent(&absent, name));
+    findings.extend(access::follow(mirrors, name, client).await?);
+    findings.extend(client.watch_controller().await?);
+    findings.extend(findings::written_after_promotion(mirrors, name, client).await);
     Ok(findings)
 }
 
 /// Opens each topic whose leaders have all committed their barriers. It needs no source.
-async fn complete_promotions(mirrors: &Mirrors, name: &str) -> Infallible {
+async fn complete_promotions(mirrors: &Mirrors, name: &str, epoch: LeaderEpoch) -> Infallible {
     let mut images = mirrors.node.images.clone();
     loop {
         let image = images.borrow_and_update().clone();
@@ -207,17 +193,29 @@ async fn complete_promotions(mirrors: &Mirrors, name: &str) -> Infallible {
             } else {
                 gather(mirrors, name).await.partitions
             };
-            let mut changes = Vec::new();
-            for (topic, _) in promoting {
+            let seals_of = |topic: &Topic| {
                 let seal = |partition| {
                     let it = progress.get(&TopicPartition { topic_id: topic.id, partition })?;
                     let seal = Seal { leader_epoch: it.leader_epoch, end: it.high_watermark };
                     it.is_sealed.then_some(seal)
                 };
-                let seals: Option<Vec<_>> = (0..topic.partition_count()).map(seal).collect();
-                let end = seals.map(|seals| FactChange::EndPromotion { topic: topic.id, seals });
-                changes.extend(end.map(ChangeMirror::Facts));
+                Some((topic.id, (0..topic.partition_count()).map(seal).collect::<Option<_>>()?))
+            };
+            let mut sealed: BTreeMap<_, Vec<_>> =
+                promoting.iter().filter_map(|(topic, _)| seals_of(topic)).collect();
+            let starts = log_starts::of(&progress, |topic| sealed.contains_key(&topic));
+            if let Err(failure) = log_starts::raise(mirrors, name, epoch, &starts).await {
+                tracing::debug!(
+                    mirror = name,
+                    "cannot raise offsets to the log starts yet: {failure}"
+                );
+                for id in starts.keys() {
+                    sealed.remove(&id.topic_id);
+                }
             }
+            let changes = sealed.into_iter().map(|(topic, seals)| {
+                ChangeMirror::Facts(FactChange::EndPromotion { topic, seals })
+            });
             let submitted = stream::iter(changes).map(|change| mirrors.submit(change));
             submitted.buffer_unordered(CHANGES_IN_FLIGHT).for_each(async |_| ()).await;
         }

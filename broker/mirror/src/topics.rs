@@ -1,9 +1,6 @@
 //! Keeps a mirror's topics, their settings and their partition counts like those of the source.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::{StreamExt as _, stream};
 use tidemark_controller::{
@@ -13,10 +10,11 @@ use tidemark_controller::{
 use tidemark_mirror_core::{
     kafka::{Config, DescribeConfigs, SourceCluster, SourceTopic, code},
     rights::Right,
+    verdict::{Finding, Kind},
 };
 use tidemark_node::{Node, TIMEOUT_MS_MAX};
 use tidemark_protocol::{
-    TopicId, TopicPartition,
+    Failure, TopicId, TopicPartition,
     ids::AUDIT_TOPIC_ALIAS,
     is_internal_topic,
     messages::{MirrorConfig, TopicSettings},
@@ -29,7 +27,7 @@ use crate::{
     connection::error_name,
     progress::gather,
     some_of,
-    supervisor::{CHANGES_IN_FLIGHT, Findings},
+    supervisor::CHANGES_IN_FLIGHT,
 };
 
 /// Topics whose completeness or epochs one change records.
@@ -84,18 +82,22 @@ pub(super) fn selected<'a>(
 pub(super) async fn describe(
     client: &mut Client,
     names: &[Arc<str>],
-) -> Result<BTreeMap<String, Result<Vec<Config>, String>>, String> {
-    let explain = |error| match error {
-        code::TOPIC_AUTHORIZATION_FAILED => "grant the ACL `DescribeConfigs` there".to_owned(),
-        error => error_name(error),
+) -> Result<BTreeMap<String, Result<Vec<Config>, Finding>>, String> {
+    let explain = |name: &str, error| {
+        let (kind, why) = match error {
+            code::TOPIC_AUTHORIZATION_FAILED => {
+                (Kind::TopicDenied, "grant the ACL `DescribeConfigs` there".to_owned())
+            }
+            error => (Kind::Unavailable, error_name(error)),
+        };
+        kind.of_topic(name, format!("the source does not tell its settings; {why}"))
     };
     let mut described = BTreeMap::new();
     for (name, configs) in client.topic_settings(names).await? {
         if configs == Err(code::TOPIC_AUTHORIZATION_FAILED) {
             client.missing_rights.add(Right::DescribeTopicConfigs, &name);
         }
-        let configs = configs
-            .map_err(|error| format!("the source does not tell its settings; {}", explain(error)));
+        let configs = configs.map_err(|error| explain(&name, error));
         described.insert(name, configs);
     }
     Ok(described)
@@ -119,62 +121,115 @@ pub(super) fn mirrored_settings(
     image: &Image,
     name: &str,
     configs: &[Config],
-) -> Result<TopicSettings, String> {
+) -> Result<TopicSettings, Finding> {
     let source = source_settings(configs);
     if source.iter().any(|(name, value, _)| *name == COPY_OF && *value == mirrors.node.cluster_id) {
         let why =
             "the source still mirrors it from this cluster; promote it there first, or exclude it";
-        return Err(why.to_owned());
+        return Err(Kind::Uncopyable.of_topic(name, why));
     }
     let local = image.topic(name).map(|topic| &topic.given);
-    settings_of_copy(&source, local).map_err(|failure| failure.message)
+    settings_of_copy(&source, local)
+        .map_err(|failure| Kind::Uncopyable.of_topic(name, failure.message))
 }
 
-/// The copies that are missing from the source's metadata.
-#[derive(Default)]
-pub(super) struct Absent {
-    /// All of the source's brokers say that these do not exist.
-    pub(super) deleted: BTreeSet<Arc<str>>,
-    hidden: Vec<Arc<str>>,
+/// Why a copy is missing from the source's metadata.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Absence {
+    Deleted,
+    Denied,
+    /// The source's brokers disagree.
+    Unclear,
 }
+
+impl Absence {
+    /// `errors` has what each broker says when it is asked for the topic. Only all of them count.
+    fn of(errors: &[Option<i16>]) -> Self {
+        const UNKNOWN_TOPIC: i16 = 3;
+        let all_say = |code| !errors.is_empty() && errors.iter().all(|it| *it == Some(code));
+        if all_say(UNKNOWN_TOPIC) {
+            Self::Deleted
+        } else if all_say(code::TOPIC_AUTHORIZATION_FAILED) {
+            Self::Denied
+        } else {
+            Self::Unclear
+        }
+    }
+}
+
+pub(super) type Absent = BTreeMap<Arc<str>, Absence>;
 
 pub(super) async fn absent(
     client: &mut Client,
     image: &Image,
     mirror: &str,
 ) -> Result<Absent, String> {
-    const UNKNOWN_TOPIC: i16 = 3;
     let copies = image.topics_of_mirror(mirror).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let mut names: Vec<_> = copies.map(|(topic, _)| Arc::clone(&topic.name)).collect();
     names.retain(|name| !client.cluster.topics.contains_key(name));
-    let (brokers, mut denials) = (client.brokers(), BTreeMap::<String, usize>::new());
     let calls: Vec<_> = names.chunks(DESCRIBED_MAX).map(DescribeConfigs::Topics).collect();
-    for broker in &brokers {
-        for (name, configs) in client.call_all(*broker, &calls).await?.into_iter().flatten() {
-            *denials.entry(name).or_default() += usize::from(configs == Err(UNKNOWN_TOPIC));
-        }
+    let mut responses = Vec::new();
+    for broker in client.brokers() {
+        let described = client.call_all(broker, &calls).await?.into_iter().flatten();
+        responses.push(described.collect::<BTreeMap<_, _>>());
     }
-    let (deleted, hidden): (Vec<_>, _) =
-        names.iter().cloned().partition(|name| denials.get(&**name) == Some(&brokers.len()));
-    Ok(Absent { deleted: deleted.into_iter().collect(), hidden })
+    let explain = |name: &Arc<str>| {
+        let errors = responses.iter().map(|it| it.get(&**name)?.as_ref().err().copied());
+        (Arc::clone(name), Absence::of(&errors.collect::<Vec<_>>()))
+    };
+    Ok(names.iter().map(explain).collect())
 }
 
-impl Absent {
-    fn report(self, mirror: &str, findings: &mut Findings) {
-        if !self.deleted.is_empty() {
-            findings.warnings.push(format!(
-                "the source has deleted {}; the copy is kept and can be promoted, and `tidemark \
-                 mirror resync {mirror} TOPIC` deletes it",
-                some_of(self.deleted)
-            ));
-        }
-        if !self.hidden.is_empty() {
-            findings.problems.push(format!(
-                "{}: the source does not describe it; grant the ACLs `Read` and `DescribeConfigs` there",
-                some_of(self.hidden)
-            ));
-        }
-    }
+pub(super) fn describe_absent(absent: &Absent, mirror: &str) -> Vec<Finding> {
+    let undescribed =
+        "the source does not describe it; grant the ACLs `Read` and `DescribeConfigs` there";
+    let deleted = format!(
+        "the source has deleted {}; the copy is kept and can be promoted, and `tidemark mirror resync \
+         {mirror} TOPIC` deletes it",
+        some_of(absent.iter().filter(|(_, it)| **it == Absence::Deleted).map(|(name, _)| name))
+    );
+    let describe = |(name, absence): (&Arc<str>, &Absence)| match absence {
+        Absence::Deleted => Kind::Caveat.naming(name, &*deleted),
+        Absence::Denied => Kind::TopicDenied.of_topic(name, undescribed),
+        Absence::Unclear => Kind::Unavailable.of_topic(name, undescribed),
+    };
+    absent.iter().map(describe).collect()
+}
+
+/// What [`follow`] does about a difference.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pass {
+    Follow,
+    /// It also makes existing topics copies.
+    Adopt,
+    /// It changes nothing.
+    Preview,
+}
+
+/// The source's topics that a mirror follows: its copies, and those that are selected and not promoted.
+fn followed<'a>(
+    image: &Image,
+    mirror: &str,
+    (cluster, config): (&'a SourceCluster, &'a MirrorConfig),
+    pass: Pass,
+) -> BTreeMap<&'a Arc<str>, &'a SourceTopic> {
+    let mut topics: BTreeMap<_, _> = selected(cluster, config).collect();
+    topics.retain(|name, _| pass == Pass::Adopt || !is_promoted(image, mirror, name));
+    let copies = image.topics_of_mirror(mirror);
+    topics.extend(copies.filter_map(|(topic, _)| cluster.topics.get_key_value(&topic.name)));
+    topics
+}
+
+/// Whether the mirror has promoted a topic of this name, which it then leaves alone.
+pub(super) fn is_promoted(image: &Image, mirror: &str, name: &str) -> bool {
+    let state = image.topic(name).and_then(|topic| image.mirror_state(topic.id));
+    state.is_some_and(|it| it.mirror == mirror && it.phase == MirrorPhase::Promoted)
+        || image.is_deleted_after_promotion(mirror, name)
+}
+
+fn refused(topic: &str, failure: Failure) -> Finding {
+    let kind = if failure.code.is_retriable() { Kind::Unavailable } else { Kind::Uncopyable };
+    kind.naming(topic, failure.message)
 }
 
 /// Creates and changes topics as the client's metadata says. One that fails does not stop the others.
@@ -182,33 +237,21 @@ pub(super) async fn follow(
     mirrors: &Mirrors,
     mirror: &str,
     client: &mut Client,
-    adopts: bool,
-) -> Result<Findings, String> {
+    pass: Pass,
+) -> Result<Vec<Finding>, String> {
     mirrors.node.await_formed(TIMEOUT_MS_MAX).await.map_err(|failure| failure.message)?;
     let (node, image, cluster) = (&mirrors.node, mirrors.node.image(), Arc::clone(&client.cluster));
     let config = &image.require_mirror(mirror).map_err(|failure| failure.message)?.config;
-    let mut topics: BTreeMap<_, _> = selected(&cluster, config).collect();
-    topics.retain(|name, _| {
-        let local = image.topic(name).and_then(|topic| image.mirror_state(topic.id));
-        let is_promoted =
-            local.is_some_and(|it| it.mirror == mirror && it.phase == MirrorPhase::Promoted);
-        adopts || !(is_promoted || image.is_deleted_after_promotion(mirror, name))
-    });
-    let copies = image.topics_of_mirror(mirror);
-    topics.extend(copies.filter_map(|(topic, _)| cluster.topics.get_key_value(&topic.name)));
+    let (topics, adopts) =
+        (followed(&image, mirror, (&cluster, config), pass), pass == Pass::Adopt);
     let names: Vec<_> = topics.keys().copied().cloned().collect();
-    let (mut described, mut changes) = (describe(client, &names).await?, Vec::new());
-    let mut failed: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
-    let (mut findings, mut created, mut altered) =
-        (Findings::default(), Vec::new(), BTreeMap::new());
+    let mut described = describe(client, &names).await?;
+    let (mut findings, mut changes, mut altered) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (name, source) in topics {
         let Some(configs) = described.remove(&**name) else { continue };
         let inherited = inherited(&image, configs.as_deref().unwrap_or_default());
         let given = configs.and_then(|it| mirrored_settings(mirrors, &image, name, &it));
-        let Ok(given) = given.map_err(|why| failed.entry(why).or_default().push(Arc::clone(name)))
-        else {
-            continue;
-        };
+        let Ok(given) = given.map_err(|finding| findings.push(finding)) else { continue };
         let state = image.topic(name).and_then(|topic| image.mirrored(topic.id));
         // The source has been upgraded to a version with topic ids.
         let source_id = source.id.filter(|_| state.is_none_or(|state| state.source_id.is_some()));
@@ -222,28 +265,30 @@ pub(super) async fn follow(
             Ok(false) if state.is_some() => {
                 altered.insert(Arc::clone(name), Alteration { given, change });
             }
-            Ok(false) => {
-                created.push(Arc::clone(name));
-                changes.push(change);
-            }
-            Err(failure) => findings.problems.push(failure.message),
+            Ok(false) => changes.push((Arc::clone(name), change)),
+            Err(failure) => findings.push(refused(name, failure)),
         }
+    }
+    let created: Vec<_> = changes.iter().map(|(name, _)| Arc::clone(name)).collect();
+    if pass == Pass::Preview {
+        findings.extend(created.iter().map(|it| Kind::Behind.of_topic(it, "is not copied yet")));
+        return Ok(findings);
     }
     if image.topics_of_mirror(mirror).next().is_some() {
         confirm_existence(client, &created).await?;
     }
     let confirmed = confirm_settings(mirrors, &image, client, &altered).await;
     if confirmed.is_ok() {
-        changes.extend(altered.into_values().map(|it| it.change));
+        changes.extend(altered.into_iter().map(|(name, it)| (name, it.change)));
     }
+    let (names, changes): (Vec<_>, Vec<_>) = changes.into_iter().unzip();
     let submitted = stream::iter(changes).map(|change| mirrors.submit(change));
     let outcomes: Vec<_> = submitted.buffered(CHANGES_IN_FLIGHT).collect().await;
     note_epochs(mirrors, mirror, &cluster).await?;
     confirmed?;
-    findings.problems.extend(outcomes.into_iter().filter_map(|it| Some(it.err()?.message)));
-    let failed = failed.into_iter().map(|(why, names)| format!("{}: {why}", some_of(names)));
-    findings.problems.extend(failed);
-    absent(client, &image, mirror).await?.report(mirror, &mut findings);
+    // The metadata may have changed since the decision, so the next round may succeed.
+    let failed = names.iter().zip(outcomes).filter_map(|(name, it)| Some((name, it.err()?)));
+    findings.extend(failed.map(|(name, it)| Kind::Unavailable.naming(name, it.message)));
     Ok(findings)
 }
 
@@ -342,6 +387,16 @@ pub(super) async fn note_completeness(mirrors: &Mirrors, mirror: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_topic_counts_as_deleted_only_if_every_broker_says_so() {
+        let (unknown, denied) = (Some(3), Some(code::TOPIC_AUTHORIZATION_FAILED));
+        assert_eq!(Absence::of(&[unknown, unknown]), Absence::Deleted);
+        assert_eq!(Absence::of(&[denied, denied]), Absence::Denied);
+        for errors in [&[unknown, None][..], &[unknown, denied], &[]] {
+            assert_eq!(Absence::of(errors), Absence::Unclear, "{errors:?}");
+        }
+    }
 
     #[test]
     fn a_platform_topic_is_copied_only_if_a_pattern_names_it() {

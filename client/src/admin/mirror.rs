@@ -7,7 +7,7 @@ use tidemark_protocol::{
     api::Request,
     messages::{
         ChangeMirrorRequest, ChangeMirrorResponse, DescribeMirrorsRequest, MetadataResponse,
-        MirrorAction, MirrorStatus, VerifyMirrorRequest, VerifyMirrorResponse,
+        MirrorAction, MirrorStatus, MirrorWaiver, VerifyMirrorRequest, VerifyMirrorResponse,
     },
 };
 
@@ -45,6 +45,7 @@ impl Admin {
         &self,
         name: &str,
         action: MirrorAction,
+        waivers: &[MirrorWaiver],
     ) -> Result<ChangeMirrorResponse, AdminError> {
         let metadata = self.newest_metadata(Some(Vec::new())).await?;
         let mut broker = metadata.broker_id;
@@ -52,7 +53,7 @@ impl Admin {
             let status = self.mirrors_of(&metadata).await?.into_iter().find(|it| it.name == name);
             broker = status.and_then(|it| it.supervisor).unwrap_or(broker);
         }
-        let request = ChangeMirrorRequest::new(name.to_owned(), action, self.timeout_ms());
+        let request = ChangeMirrorRequest::new(name.to_owned(), action, waivers, self.timeout_ms());
         self.ask_alone(broker, &request).await
     }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    BrokerId, LeaderEpoch, Offset, TimestampMs, TopicPartition,
+    BrokerId, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicPartition,
     messages::{OffsetToCommit, Rule},
     wildcard,
 };
@@ -72,12 +72,47 @@ pub struct ChangeMirrorRequest {
     pub name: String,
     pub action: MirrorAction,
     pub timeout_ms: u32,
+    /// `None` from a client of 0.5.0. Read it with [`Self::waivers`].
+    #[serde(default)]
+    waivers: Option<Vec<MirrorWaiver>>,
 }
 
 impl ChangeMirrorRequest {
-    pub fn new(name: String, action: MirrorAction, timeout_ms: u32) -> Self {
-        Self { name, action, timeout_ms }
+    pub fn new(
+        name: String,
+        action: MirrorAction,
+        waivers: &[MirrorWaiver],
+        timeout_ms: u32,
+    ) -> Self {
+        Self { name, action, timeout_ms, waivers: Some(waivers.to_vec()) }
     }
+
+    /// A client of 0.5.0 cannot send any. It asks about dropped options and diverged topics itself, and
+    /// has its own field for local access.
+    pub fn waivers(&self) -> Vec<MirrorWaiver> {
+        self.waivers.clone().unwrap_or_else(|| {
+            let keeps_access = self.action.promotion().is_some_and(|it| !it.is_fail_back);
+            let mut waivers = vec![MirrorWaiver::DroppedOptions, MirrorWaiver::DivergedRecords];
+            waivers.extend(keeps_access.then_some(MirrorWaiver::LocalAccess));
+            waivers
+        })
+    }
+}
+
+/// The operator's answer to a finding, which then does not block the action.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum MirrorWaiver {
+    /// Everybody may read the copies of a secured source.
+    OpenCluster,
+    /// The new configuration may lack options of the stored one.
+    DroppedOptions,
+    /// This cluster may allow more than the source.
+    LocalAccess,
+    /// The client saves [`ChangeMirrorResponse::older_records`] before the adoption.
+    OlderRecords,
+    /// The client saves the records of diverged topics before it replaces them.
+    DivergedRecords,
 }
 
 /// Every action can be repeated.
@@ -87,7 +122,8 @@ pub enum MirrorAction {
     /// Inspects the source, and changes nothing.
     Check { config: MirrorConfig, adopt: bool },
     /// Checks, and then creates the mirror or replaces its configuration, unless a finding blocks
-    /// that. With `adopt`, existing topics of the same names become copies.
+    /// that. With `adopt`, existing topics of the same names become copies, and access is copied if the
+    /// source's mirror copied it.
     Start { config: MirrorConfig, adopt: bool },
     /// Makes copies writable; all of them if `topics` is empty, which also ends the mirror. Without
     /// `force`, only the mirror's supervisor accepts it.
@@ -100,9 +136,14 @@ pub enum MirrorAction {
     DeleteWithAccess,
     /// Like `Promote` and `CheckPromotion`, with further options.
     PromoteWith(PromotionOptions),
-    /// Like `Start` with `adopt`, for a source that was promoted from this cluster. It also copies access
-    /// if the source's mirror did.
-    FailBack { config: MirrorConfig, dry_run: bool },
+    /// Like `Start` with `adopt`, for a source that was promoted from this cluster.
+    FailBack {
+        config: MirrorConfig,
+        dry_run: bool,
+        /// The promotion that is to follow. What would block that blocks this too.
+        #[serde(default)]
+        promotion: Option<PromotionOptions>,
+    },
     /// Forgets the stored findings about these topics, or all of the mirror's if `topics` is empty.
     Accept { topics: Vec<String> },
 }
@@ -130,21 +171,29 @@ pub struct PromotionOptions {
     pub force: bool,
     pub dry_run: bool,
     pub restored_writes: RestoredWrites,
-    /// Whether users and ACLs that the source lacks block a planned promotion.
-    pub refuses_local_access: bool,
+    /// Whether the topics count as adopted, even if they have all been replaced since.
+    pub is_fail_back: bool,
 }
 
 /// Which of the source's restrictions of writes in the last 24 hours a promotion reverts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RestoredWrites {
-    /// All of them; in a forced promotion only a DENY for all users.
+    /// None, and any that exist block a planned promotion. Earlier releases also call it `Recent`.
     #[default]
-    Recent,
-    /// If `Recent` would revert any, they are listed in `restored_acls` and block the promotion.
+    #[serde(alias = "Recent")]
     Ask,
     /// Those of these principals.
     Users(Vec<String>),
+}
+
+impl RestoredWrites {
+    pub fn users(&self) -> &[String] {
+        match self {
+            Self::Ask => &[],
+            Self::Users(users) => users,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -168,16 +217,24 @@ pub struct ChangeMirrorResponse {
     /// The ACLs that a promotion adds again, or removes if they deny.
     #[serde(default)]
     pub restored_acls: Vec<Rule>,
+    /// Whether a blocker stays until somebody acts, so that repeating the request is of no use.
+    #[serde(default)]
+    pub needs_operator: bool,
+    /// The records that an adoption deletes, because the source has deleted them.
+    #[serde(default)]
+    pub older_records: Vec<OlderRecords>,
+    /// Whether a fail-back has been completed already, so that nothing was done.
+    #[serde(default)]
+    pub is_complete: bool,
 }
 
-impl ChangeMirrorResponse {
-    /// Adds warnings that need no action.
-    pub fn add_notes(&mut self, notes: impl IntoIterator<Item = String>) {
-        for note in notes {
-            self.warnings.push(note.clone());
-            self.notes.push(note);
-        }
-    }
+/// The offsets of a partition that this cluster's retention keeps, and that the source has deleted.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OlderRecords {
+    pub topic: String,
+    pub partition: PartitionIndex,
+    pub start: Offset,
+    pub end: Offset,
 }
 
 /// A topic of a mirror.
@@ -347,6 +404,9 @@ pub struct MirrorOffsetsRequest {
     /// Offsets that the source no longer has.
     #[serde(default)]
     pub removed: Vec<(String, TopicPartition)>,
+    /// Whether these are the log starts of topics that are being promoted, and not the source's offsets.
+    #[serde(default)]
+    pub is_promoting: bool,
 }
 
 impl MirrorOffsetsRequest {
@@ -356,7 +416,7 @@ impl MirrorOffsetsRequest {
         metadata_index: u64,
         groups: Vec<(String, Vec<OffsetToCommit>)>,
     ) -> Self {
-        Self { name, sequence, metadata_index, groups, removed: Vec::new() }
+        Self { name, sequence, metadata_index, groups, removed: Vec::new(), is_promoting: false }
     }
 }
 
@@ -374,11 +434,14 @@ pub struct ListMirrorOffsetsRequest {
     pub name: String,
     /// The last entry of the previous page.
     pub after: Option<(String, TopicPartition)>,
+    /// If there are any, it asks instead for all offsets below these, whoever has committed them.
+    #[serde(default)]
+    pub below: Vec<(TopicPartition, Offset)>,
 }
 
 impl ListMirrorOffsetsRequest {
     pub fn new(name: String, after: Option<(String, TopicPartition)>) -> Self {
-        Self { name, after }
+        Self { name, after, below: Vec::new() }
     }
 }
 
@@ -388,4 +451,7 @@ pub struct ListMirrorOffsetsResponse {
     /// Groups and partitions, in order.
     pub offsets: Vec<(String, TopicPartition)>,
     pub has_more: bool,
+    /// Whether it is the answer to `below`, which a broker of 0.5.0 ignores.
+    #[serde(default)]
+    pub is_below: bool,
 }

@@ -34,10 +34,10 @@ def lost_records(east: Cluster, west: Cluster) -> None:
     producer.abort_transaction(PATIENCE_S)
     east.says("mirror start west --adopt --yes --exclude open", "diverged: the source does not continue")
     wait_until("both halts", lambda: east.findings("problems").count("has stopped") == 2)
-    east.says("mirror check west --exclude open", "will be refused while diverged/0 has stopped")
+    east.says("mirror check west --exclude open", "blocks a planned promotion: diverged/0 has stopped")
     east.says("mirror promote west --dry-run", "emptied/0 has stopped", 4)
     east.says("mirror delete west --dry-run", "diverged does not follow the source")
-    east.says("mirror promote west --force --dry-run", "had a problem: diverged/0 has stopped")
+    east.says("mirror promote west --force --dry-run", "warning: diverged/0 has stopped")
 
 
 def spanning_transaction(east: Cluster, west: Cluster) -> None:
@@ -123,7 +123,7 @@ def users(east: Cluster, west: Cluster) -> None:
     east.run("user delete former --yes")
     east.run("user password leaked --password", "the-new-password")
     east.run("user revoke demoted --consume orders")
-    west.run("mirror promote east")
+    west.run("mirror promote east --keep-local-access")
     assert west.logs_in("leaked", "the-new-password") and not west.logs_in("former", "the-old-password")
     assert west.call("user can demoted read orders").stdout.startswith("no")
 

@@ -17,6 +17,7 @@ from migration import page
 from mirror_rig import Rig
 from moved_address import dns, failover_consumers, switch
 from same_inputs import compacted_across_leaders, same_inputs
+from share_defaults import share_defaults
 from source_kinds import kafka_2_6, kafka_3_9, kafka_4_4, oauth
 from standby import failover, failover_behind, failover_unanswered
 from upgraded_mirror import upgrade
@@ -43,6 +44,7 @@ SCENARIOS = {
     "kafka-3.9": kafka_3_9,
     "kafka-4.4": kafka_4_4,
     "oauth": oauth,
+    "share-defaults": share_defaults,
     "upgrade": upgrade,
 }
 DEADLINE_S = 900

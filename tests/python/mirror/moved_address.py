@@ -162,7 +162,7 @@ def dns(rig: Rig, is_copy_higher: bool = False) -> None:
     tidemark.add_source("kafka.toml", f"bootstrap = {json.dumps([kafka.administrator['bootstrap.servers']])}\n")
     producers: list[Librdkafka | Java] = [Librdkafka("librdkafka", kafka.relay.address), Java(rig, kafka.relay.address)]
     first = write_batches(producers, "first")
-    tidemark.cli("mirror", "start", "kafka")
+    tidemark.cli("mirror", "start", "kafka", "--allow-open")
     if is_copy_higher:
         raise_epochs(tidemark)
     followers = Followers(rig, kafka.relay.address)

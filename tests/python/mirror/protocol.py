@@ -14,7 +14,7 @@ from processes import HOST, PATIENCE_S, await_output, environment, reserve_port,
 from relay import API_VERSIONS, FETCH, Relay
 
 LIST_OFFSETS, METADATA, OFFSET_FETCH, LIST_GROUPS, DESCRIBE_CONFIGS, DESCRIBE_LOG_DIRS, DESCRIBE_QUOTAS = 2, 3, 9, 16, 32, 35, 48
-DESCRIBE_QUORUM = 55
+DESCRIBE_QUORUM, DESCRIBE_SHARE_GROUP_OFFSETS, READ_STATE = 55, 90, 32000
 
 
 class Node:
@@ -200,6 +200,25 @@ def compacted(pair: Pair) -> None:
     copy.cli("mirror", "promote", "old", "--topics", "intact", "--timeout", "1m")
 
 
+def repeated_jobs(pair: Pair) -> None:
+    """Like Kafka 4.1, the source tells only the start offset of a share group."""
+    source, copy = pair.source, pair.copy
+    pair.relay.highest |= {READ_STATE: -1, DESCRIBE_SHARE_GROUP_OFFSETS: 0}
+    source.cli("topic", "create", "jobs", "-p", "1")
+    source.produce("jobs", "one", "two", "three")
+    source.cli("consume", "jobs", "--queue", "mailer", "-n", "1")
+    copy.cli("mirror", "start", "old")
+    copy.await_record("jobs", "three")
+    wait_until("the progress", lambda: "mailer" in copy.cli("group", "list", "-o", "name"))
+    for flags in (["--dry-run"], ["--topics", "jobs", "--timeout", "1h"], ["--timeout", "1h"]):
+        blockers = " ".join(json.loads(copy.cli("mirror", "promote", "old", "-o", "json", *flags, code=4))["blockers"])
+        assert "up to 2 jobs" in blockers and "tidemark group seek GROUP jobs --partition 0 --to" in blockers, blockers
+    copy.cli("group", "seek", "mailer", "jobs", "--partition", "0", "--to", "2", "--yes")
+    copy.cli("mirror", "promote", "old")
+    assert copy.cli("consume", "jobs", "-e").split()[:3] == ["one", "two", "three"]
+    assert copy.cli("consume", "jobs", "--queue", "mailer", "-n", "1").split()[0] == "three"
+
+
 def idle(pair: Pair, topics: int = 1) -> None:
     """1,000 idle partitions, a group with offsets in all, and one partition that gets 10 KB/s."""
     source, copy, seconds = pair.source, pair.copy, 30 if topics == 1 else 60
@@ -231,7 +250,7 @@ def idle_topics(pair: Pair) -> None:
 
 def main() -> None:
     scenarios = (oldest, recreated, recreated_alike, trimmed, trimmed_during_verify, quota, compacted, idle, idle_topics)
-    scenario = {it.__name__: it for it in scenarios}[sys.argv[2]]
+    scenario = {it.__name__: it for it in (*scenarios, repeated_jobs)}[sys.argv[2]]
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         scenario(Pair(Path(sys.argv[1]).resolve(), Path(directory), stack))
     print("ok")

@@ -233,7 +233,7 @@ def users(east: Cluster, west: Cluster) -> None:
     assert logs_in("shop", "password-of-the-east")
     east.run("user password shop --password", "another-password")
     east.run("user delete former --yes")
-    west.says("mirror promote east", '"root"')
+    west.says("mirror promote east --restore-no-writes", '"root"')
     assert logs_in("shop", "another-password") and logs_in("root", "password-of-the-west")
     assert not logs_in("shop", "password-of-the-east") and not logs_in("former", "password-of-the-east")
 

@@ -36,11 +36,16 @@ fn fencing_the_source_does_not_lock_out_applications_that_move() -> Result<()> {
             old.done(&["user", "create", name, "--produce", name]);
             new.done(&["user", "create", name]);
         }
-        assert_prints(&new, &["mirror", "start", "east", "--access"], &["does not enforce"]);
+        assert_prints(
+            &new,
+            &["mirror", "start", "east", "--access", "--allow-open"],
+            &["does not enforce"],
+        );
         eventually("the ACLs", || Ok(may_write(&new, "early", "early")))?;
         old.done(&["user", "revoke", "early", "--produce", "early"]);
         eventually("the revocation", || Ok(!may_write(&new, "early", "early")))?;
-        let promote = ["mirror", "promote", "east", "--topics", "early,late"];
+        let promote =
+            ["mirror", "promote", "east", "--topics", "early,late", "--restore-writes", "early"];
         assert_prints(&new, &[&promote[..], &["--dry-run"]].concat(), &["reverts", "would"]);
         assert!(!may_write(&new, "early", "early"));
         new.done(&promote);
@@ -109,9 +114,9 @@ fn a_fail_back_waits_for_the_promotion_and_lists_what_differs() -> Result<()> {
         old.done(&["user", "create", "shop", "--produce", "orders"]);
         new.done(&["user", "create", "shop"]);
         old.done(&["quota", "set", "--user", "shop", "--produce", "2MB"]);
-        new.done(&["mirror", "start", "east", "--access"]);
+        new.done(&["mirror", "start", "east", "--access", "--allow-open"]);
         assert_prints(&new, &["topic", "describe", "orders"], &["value_schema"]);
-        let fail_back = ["mirror", "start", "west", "--adopt", "--access"];
+        let fail_back = ["mirror", "start", "west", "--adopt", "--access", "--allow-open"];
         let refused = old.run(&fail_back);
         assert!(
             refused.exits(4).text().contains("still mirrors it from this"),
@@ -125,7 +130,11 @@ fn a_fail_back_waits_for_the_promotion_and_lists_what_differs() -> Result<()> {
         new.done(&["topic", "delete", "gone", "--yes"]);
         let differences = ["write topic \"orders\"", "quotas of this cluster"];
         assert_prints(&old, &fail_back, &[&differences[..], &["gone: exists only here"]].concat());
-        assert_prints(&old, &["mirror", "promote", "west", "--dry-run"], &differences);
+        assert_prints(
+            &old,
+            &["mirror", "promote", "west", "--dry-run", "--keep-local-access"],
+            &differences,
+        );
 
         west.kill(1)?;
         old.run(&["mirror", "promote", "west", "--dry-run"]).exits(4);

@@ -7,11 +7,7 @@ use tidemark_tests::{
     wait::eventually,
 };
 
-use super::{all, await_last, await_problem, joined, status, with_pair};
-
-fn may_write(cli: &Cli, user: &str) -> bool {
-    cli.run(&["user", "can", user, "write", "orders", "--token"]).text().starts_with("yes")
-}
+use super::{all, await_last, await_problem, joined, may_write, status, with_pair};
 
 #[test]
 fn a_fail_back_saves_the_diverged_tail_and_cannot_be_run_the_wrong_way() -> Result<()> {
@@ -47,8 +43,12 @@ fn a_fail_back_saves_the_diverged_tail_and_cannot_be_run_the_wrong_way() -> Resu
         assert!(old.done(&["topic", "describe", "orders"]).text().contains("copy_to_bucket"));
 
         produce(&old, "orders", 201..210);
+        assert_eq!(old.done(&command).json()["already_complete"], true);
+        produce(&old, "orders", 210..211);
+        // A producer was forgotten there, so something is left that no fail-back can copy.
+        produce(&new, "orders", 200..201);
         old.run(&command).exits(4);
-        assert_eq!(all(&old, "orders"), joined(&[0..100, 101..200, 201..210]));
+        assert_eq!(all(&old, "orders"), joined(&[0..100, 101..200, 201..211]));
         Ok(())
     })
 }
@@ -92,7 +92,7 @@ fn only_named_writes_are_restored_and_a_fail_back_revives_no_user() -> Result<()
             old.done(&["user", "create", user, "--produce", "orders"]);
             new.done(&["user", "create", user]);
         }
-        new.done(&["mirror", "start", "east", "--access"]);
+        new.done(&["mirror", "start", "east", "--access", "--allow-open"]);
         eventually("the ACLs", || Ok(may_write(&new, "eve")))?;
         for user in ["shop", "eve"] {
             old.done(&["user", "revoke", user, "--produce", "orders"]);
@@ -104,7 +104,7 @@ fn only_named_writes_are_restored_and_a_fail_back_revives_no_user() -> Result<()
         eventually("the audit event", || Ok(events().contains("shop")))?;
 
         new.done(&["user", "delete", "gone", "--yes"]);
-        let command = ["mirror", "failback", "west", "--yes", "--timeout", "10s"];
+        let command = ["mirror", "failback", "west", "--yes", "--allow-open"];
         let refused = old.run(&command);
         assert!(refused.exits(4).text().contains("\"gone\""), "{}", refused.text());
         old.done(&["user", "delete", "gone", "--yes"]);
@@ -153,17 +153,22 @@ fn naming_a_writer_in_a_fail_back_keeps_none_of_its_other_revoked_rights() -> Re
         let (old, new) = (east.cli(), west.cli());
         old.done(&["topic", "create", "orders"]);
         old.done(&["user", "grant", "shop", "--token", "--produce", "orders", "--admin"]);
-        new.done(&["mirror", "start", "east", "--access"]);
+        new.done(&["mirror", "start", "east", "--access", "--allow-open"]);
         eventually("the ACLs", || Ok(may_write(&new, "shop")))?;
         new.done(&["mirror", "promote", "east"]);
         new.done(&["user", "revoke", "shop", "--token", "--admin"]);
 
         let command =
-            ["mirror", "failback", "west", "--yes", "--timeout", "10s", "--restore-writes", "shop"];
-        old.run(&["mirror", "failback", "west", "--dry-run"]).exits(4);
+            ["mirror", "failback", "west", "--yes", "--allow-open", "--restore-writes", "shop"];
+        let dry_run =
+            ["mirror", "failback", "west", "--allow-open", "--restore-writes", "shop", "--dry-run"];
+        new.done(&["user", "revoke", "shop", "--token", "--produce", "orders"]);
+        old.run(&dry_run).exits(4);
         old.run(&command).exits(4).says(&["the source lacks these ACLs"]);
         old.done(&["user", "revoke", "shop", "--token", "--admin"]);
-        old.done(&command);
+        old.done(&dry_run);
+        let done = old.done(&command);
+        assert!(!done.text().contains("nothing is restored"), "{}", done.text());
         assert!(may_write(&old, "shop"));
         Ok(())
     })
@@ -175,10 +180,10 @@ fn a_revocation_that_is_not_copied_blocks_the_fail_back_of_further_topics() -> R
         let (old, new) = (east.cli(), west.cli());
         old.done(&["topic", "create", "orders", "prices"]);
         old.done(&["user", "grant", "eve", "--token", "--produce", "*"]);
-        new.done(&["mirror", "start", "east", "--access"]);
+        new.done(&["mirror", "start", "east", "--access", "--allow-open"]);
         eventually("the ACLs", || Ok(may_write(&new, "eve")))?;
         new.done(&["mirror", "promote", "east"]);
-        old.done(&["mirror", "failback", "west", "--yes", "--no-promote"]);
+        old.done(&["mirror", "failback", "west", "--yes", "--no-promote", "--allow-open"]);
         old.done(&["mirror", "promote", "west", "--topics", "prices"]);
         new.done(&["user", "revoke", "eve", "--token", "--produce", "*"]);
 
@@ -228,6 +233,53 @@ fn the_settings_of_the_source_compact_no_record_that_it_lacks() -> Result<()> {
         let undone = old.done(&["mirror", "promote", "west", "--force", "--yes"]).describe();
         assert!(undone.contains("before the adoption"), "{undone}");
         assert!(!old.done(&["topic", "describe", "orders"]).text().contains("compact"));
+        Ok(())
+    })
+}
+
+#[test]
+fn after_a_fail_back_the_other_cluster_becomes_the_standby_again() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        old.done(&["topic", "create", "orders"]);
+        produce(&old, "orders", 0..10);
+        new.done(&["mirror", "start", "east"]);
+        new.done(&["mirror", "promote", "east"]);
+        produce(&new, "orders", 11..20);
+        old.done(&["mirror", "failback", "west", "--yes"]);
+        produce(&old, "orders", 21..30);
+
+        new.done(&["mirror", "failback", "east", "--yes", "--no-promote"]);
+        new.pipe(&["produce", "orders"], b"refused\n").says(&["mirror"]);
+        produce(&old, "orders", 30..31);
+        await_last(&new, "orders", 30)?;
+        assert_eq!(all(&new, "orders"), joined(&[0..10, 11..20, 21..31]));
+        Ok(())
+    })
+}
+
+#[test]
+fn records_that_the_retention_here_has_given_up_block_no_fail_back() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        old.done(&["topic", "create", "orders"]);
+        // One segment has both, so retention deletes neither.
+        let now_ms = std::time::UNIX_EPOCH.elapsed()?.as_millis();
+        let expired_ms = now_ms - 2 * 86_400_000;
+        let lines = format!(
+            "{{\"value\":\"expired\",\"timestamp\":{expired_ms}}}\n{{\"value\":\"kept\",\"timestamp\":{now_ms}}}\n"
+        );
+        old.pipe(&["produce", "orders", "--json"], lines.as_bytes()).exits(0);
+        produce(&old, "orders", 2..4);
+        old.done(&["topic", "alter", "orders", "--set", "retention_ms=1d", "--yes"]);
+        new.done(&["mirror", "start", "east"]);
+        new.done(&["mirror", "promote", "east"]);
+        assert!(all(&old, "orders").starts_with("expired\nkept\n"));
+
+        new.done(&["topic", "trim", "orders", "--before", "1", "--yes"]);
+        old.done(&["mirror", "failback", "west", "--dry-run"]);
+        new.done(&["topic", "trim", "orders", "--before", "2", "--yes"]);
+        old.run(&["mirror", "failback", "west", "--dry-run"]).exits(4);
         Ok(())
     })
 }

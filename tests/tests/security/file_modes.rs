@@ -169,7 +169,7 @@ fn a_readable_password_stops_only_new_mirrors() -> Result<()> {
     let config = BrokerConfig::new(&dir.path().join("west"))?.flag("sources-dir", &sources);
     let west = config.start()?;
     let cli = Cli::new(&west);
-    let start = ["mirror", "start", "east"];
+    let start = ["mirror", "start", "east", "--allow-open"];
 
     set_mode(&file, 0o644)?;
     let refused = cli.run(&start);

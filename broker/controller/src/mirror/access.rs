@@ -3,7 +3,7 @@
 //! Operators fence the source at a cutover, by removing or denying its `Write` ACLs. That must not lock
 //! the applications out here. After a promotion, such changes are therefore not copied. Before it they
 //! cannot be told from revocations, so they are applied and recorded, and the promotion reverts the
-//! recent ones.
+//! recent ones of the users that the operator names.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,35 +51,15 @@ pub struct Fences {
     pub denials: Vec<Rule>,
 }
 
-/// Which of the recent restrictions a promotion reverts.
-#[derive(Clone, Copy, Debug)]
-pub enum Reverted<'a> {
-    All,
-    /// A forced promotion follows a failure and not a cutover, so it reverts only a DENY for all users.
-    DenialsOfAll,
-    /// Those of the principals that the operator has named, as far as that allows nothing but writes.
-    Of(&'a [String]),
+/// Whether a promotion reverts a restriction for these users. That may allow nothing but writes.
+fn is_reverted(users: &[String], rule: &Rule) -> bool {
+    users.contains(&rule.user) && rule.operation == Operation::Write
 }
 
-impl Reverted<'_> {
-    /// For a promotion that names no principals.
-    pub fn by_default(is_forced: bool) -> Self {
-        if is_forced { Self::DenialsOfAll } else { Self::All }
-    }
-
-    fn includes(self, rule: &Rule) -> bool {
-        match self {
-            Self::All => true,
-            Self::DenialsOfAll => rule.permission == Permission::Deny && rule.user == ANY,
-            Self::Of(users) => users.contains(&rule.user) && rule.operation == Operation::Write,
-        }
-    }
-
-    /// The part of a restriction that is reverted although the rest stays: the writes of a removed `All`.
-    fn part_of(self, kept: &Rule) -> Option<Rule> {
-        let write = Rule { operation: Operation::Write, ..kept.clone() };
-        (kept.permission == Permission::Allow && self.includes(&write)).then_some(write)
-    }
+/// The part of a restriction that is reverted although the rest stays: the writes of a removed `All`.
+fn reverted_part(users: &[String], kept: &Rule) -> Option<Rule> {
+    let write = Rule { operation: Operation::Write, ..kept.clone() };
+    (kept.permission == Permission::Allow && is_reverted(users, &write)).then_some(write)
 }
 
 impl Fences {
@@ -208,12 +188,12 @@ impl Image {
         plan
     }
 
-    /// The restrictions that concern a promotion of these topics.
+    /// The restrictions that concern a promotion of these topics, which restores the writes of `users`.
     pub fn restrictions(
         &self,
         mirror: &str,
         topics: &BTreeSet<&str>,
-        reverted: Reverted<'_>,
+        users: &[String],
         now_ms: TimestampMs,
     ) -> Fences {
         let recorded = self.mirrors.history.get(mirror).into_iter().flat_map(|it| &it.fences);
@@ -223,8 +203,8 @@ impl Image {
                 && (is_of_producer || covers(rule, topics))
         });
         let (mut whole, kept): (Vec<_>, Vec<_>) =
-            concerning.map(|(rule, _)| rule.clone()).partition(|rule| reverted.includes(rule));
-        whole.extend(kept.iter().filter_map(|rule| reverted.part_of(rule)));
+            concerning.map(|(rule, _)| rule.clone()).partition(|rule| is_reverted(users, rule));
+        whole.extend(kept.iter().filter_map(|rule| reverted_part(users, rule)));
         let reverted = Vec::from_iter(BTreeSet::from_iter(whole));
         let recent: BTreeSet<_> = reverted.iter().chain(&kept).collect();
         let denials = self.access().rules.iter().filter(|rule| {

@@ -9,7 +9,7 @@ use tidemark_protocol::{
     wildcard,
 };
 
-use super::{Reverted, facts::FactChange, is_mirrored_setting, settings::followed};
+use super::{facts::FactChange, is_mirrored_setting, settings::changes_to};
 use crate::{
     access::AccessChange,
     command::{AddPartitions, AlterTopic, Command, CreateTopic},
@@ -83,7 +83,7 @@ pub enum ChangeMirror {
         changes: Vec<AccessChange>,
         now_ms: TimestampMs,
     },
-    /// Like `BeginPromotion`, and reverts [`Image::restrictions`].
+    /// From a broker of 0.5.0: [`FactChange::BeginPromotion`] without users.
     Promote {
         mirror: String,
         topics: Option<Vec<TopicId>>,
@@ -136,6 +136,14 @@ impl Image {
         self.decide_mirror(change).map(|records| records.is_empty())
     }
 
+    /// The metadata as it would be after the change, for a dry run.
+    pub fn with_mirror_change(&self, change: &ChangeMirror) -> Result<Self, Failure> {
+        let (mut after, records) = (self.clone(), self.decide_mirror(change)?);
+        let applied = after.apply(after.metadata_index(), &records);
+        applied.expect("the records were decided on this image");
+        Ok(after)
+    }
+
     /// Refuses a client's command that would make a copy differ from its source.
     pub(crate) fn check_not_mirrored(&self, command: &Command) -> Result<(), Failure> {
         let (name, verb) = match command {
@@ -182,8 +190,8 @@ impl Image {
             ChangeMirror::FollowAccess { mirror, changes, now_ms } => {
                 self.copy_access(mirror, changes, Some(*now_ms))?
             }
-            ChangeMirror::Promote { mirror, topics, is_forced, now_ms } => {
-                self.promote(mirror, topics.as_deref(), Reverted::by_default(*is_forced), *now_ms)?
+            ChangeMirror::Promote { mirror, topics, is_forced: _, now_ms } => {
+                self.promote(mirror, topics.as_deref(), &[], *now_ms)?
             }
             ChangeMirror::Facts(change) => self.decide_facts(change)?,
             ChangeMirror::AdoptAccess { mirror, changes } => self.adopt_access(mirror, changes)?,
@@ -335,10 +343,7 @@ impl Image {
             )));
         }
         let given = wanted.given.clone().unwrap_or_default();
-        let changed = followed().filter(|name| given.get(*name) != topic.given.get(*name));
-        let changes: settings::SettingChanges =
-            changed.map(|name| (name.to_owned(), given.get(name).cloned())).collect();
-        let mut records = self.alter_copy(topic, changes)?;
+        let mut records = self.alter_copy(topic, changes_to(&given, &topic.given))?;
         if wanted.partitions > topic.partition_count() {
             let (partitions, seed, replicas) = (wanted.partitions, wanted.seed, Vec::new());
             let add = AddPartitions { name, partitions, seed, validate_only: false, replicas };
@@ -377,7 +382,7 @@ impl Image {
         &self,
         name: &str,
         only: Option<&[TopicId]>,
-        reverted: Reverted<'_>,
+        users: &[String],
         now_ms: TimestampMs,
     ) -> Decided {
         let only_ids: Option<BTreeSet<_>> = only.map(|ids| ids.iter().collect());
@@ -387,7 +392,7 @@ impl Image {
         });
         let chosen: Vec<_> = chosen.map(|(topic, _)| topic).collect();
         let names = chosen.iter().map(|topic| &*topic.name).collect();
-        let fences = self.restrictions(name, &names, reverted, now_ms);
+        let fences = self.restrictions(name, &names, users, now_ms);
         let mut records = self.change_copied_access(name, &fences.changes(), None)?;
         // Nothing blocks a forced promotion, not even a conflict with a setting that was made since.
         let restore = |topic: &&Arc<Topic>| self.alter_copy(topic, self.cleanup_to_restore(topic));

@@ -13,7 +13,7 @@ use tidemark_protocol::{
 
 pub use super::access::covers;
 pub use super::promotion::{EPOCH_MARGIN, PromotedAt, Seal};
-use super::{Reverted, is_mirrored_setting, promotion::epoch_bound};
+use super::{is_mirrored_setting, promotion::epoch_bound};
 pub use crate::image::mirrors::{PromotedPartition, Promotion, UnreadSchemas};
 use crate::{
     command::CreateTopic,
@@ -36,7 +36,7 @@ pub enum FactChange {
     UnreadSchemas { mirror: String, since_ms: Option<TimestampMs> },
     /// `None`: the findings of all topics, and unread schemas.
     Accept { mirror: String, topics: Option<Vec<TopicId>> },
-    /// Like `ChangeMirror::Promote`, but it reverts the restrictions of these users only.
+    /// Like `ChangeMirror::BeginPromotion`, and reverts the [`Image::restrictions`] of these users.
     BeginPromotion {
         mirror: String,
         topics: Option<Vec<TopicId>>,
@@ -181,7 +181,7 @@ impl Image {
             }
             FactChange::Accept { mirror, topics } => self.accept(mirror, topics.as_deref()),
             FactChange::BeginPromotion { mirror, topics, users, now_ms } => {
-                return self.promote(mirror, topics.as_deref(), Reverted::Of(users), *now_ms);
+                return self.promote(mirror, topics.as_deref(), users, *now_ms);
             }
             FactChange::EndPromotion { topic, seals } => return self.elect_promoted(*topic, seals),
         };

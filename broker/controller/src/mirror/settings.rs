@@ -4,7 +4,10 @@ use tidemark_protocol::{
     Failure, messages::TopicSettings, queue::ACCEPTS_DEAD_LETTERS, topic_settings::is_carried,
 };
 
-use crate::settings::{self, COPY_TO_BUCKET, NONE, SCHEMAS, SETTINGS, Setting};
+use crate::{
+    image::{Image, Topic},
+    settings::{self, COPY_TO_BUCKET, NONE, SCHEMAS, SETTINGS, Setting, SettingChanges},
+};
 
 /// Kafka's bound on timestamps in both directions, and the two settings that replace it since 3.6.
 const TIMESTAMP_DIFFERENCE: &str = "message.timestamp.difference.max.ms";
@@ -33,10 +36,44 @@ fn is_optional(name: &str) -> bool {
     name == ACCEPTS_DEAD_LETTERS || SCHEMAS.iter().any(|setting| setting.name == name)
 }
 
-/// The names of all settings that a mirror changes.
-pub(super) fn followed() -> impl Iterator<Item = &'static str> {
+/// The names of the settings that a mirror sets and resets.
+fn followed() -> impl Iterator<Item = &'static str> {
     let mirrored = SETTINGS.iter().filter(|it| is_mirrored_setting(it.name)).chain(SCHEMAS);
     mirrored.map(|it| it.name).chain([ACCEPTS_DEAD_LETTERS])
+}
+
+/// What gives a topic that has `present` the settings of a copy. A copy follows its source out of the
+/// bucket, but never into it.
+pub(super) fn changes_to(wanted: &TopicSettings, present: &TopicSettings) -> SettingChanges {
+    let names = followed().chain(wanted.contains_key(COPY_TO_BUCKET).then_some(COPY_TO_BUCKET));
+    let changed = names.filter(|name| wanted.get(*name) != present.get(*name));
+    changed.map(|name| (name.to_owned(), wanted.get(name).cloned())).collect()
+}
+
+/// A setting whose value in effect changes.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ChangedSetting {
+    pub name: String,
+    pub from: String,
+    pub to: String,
+}
+
+impl Image {
+    /// How the settings of a topic change if it is adopted with those of [`settings_of_copy`].
+    pub fn changes_by_adoption(
+        &self,
+        topic: &Topic,
+        wanted: &TopicSettings,
+    ) -> Vec<ChangedSetting> {
+        let present = self.effective_settings(topic).given;
+        let describe = |(name, to): (String, Option<String>)| {
+            let default = settings::find(&name).map_or("", |it| it.default);
+            let from = present.get(&name).map_or(default, String::as_str).to_owned();
+            let to = to.unwrap_or_else(|| default.to_owned());
+            (from != to).then_some(ChangedSetting { name, from, to })
+        };
+        changes_to(wanted, &present).into_iter().filter_map(describe).collect()
+    }
 }
 
 /// The settings for a copy, as far as they differ from the defaults here, which are not all Kafka's.
@@ -59,11 +96,12 @@ pub fn settings_of_copy(
         }
         Ok::<_, Failure>(())
     };
+    // The bucket has the only copy of a tiered topic's older records.
+    let is_tiered =
+        local.and_then(|it| it.get("remote.storage.enable")).is_some_and(|it| it == "true");
     for (name, value, _) in source {
         let is_followed = |it: &&Setting| is_mirrored_setting(it.name) || is_optional(it.name);
-        // A new copy is excluded from the bucket like its source. After that, the setting is the copy's own.
-        let is_initial = |it: &&Setting| local.is_none() && it.name == COPY_TO_BUCKET;
-        let is_taken = |it: &&Setting| is_followed(it) || is_initial(it);
+        let is_taken = |it: &&Setting| is_followed(it) || (it.name == COPY_TO_BUCKET && !is_tiered);
         if let Some(setting) = settings::find(name).ok().filter(is_taken) {
             set(setting, value)?;
         }
@@ -141,10 +179,16 @@ mod tests {
     }
 
     #[test]
-    fn a_new_copy_is_excluded_from_the_bucket_like_its_source() {
-        let copy = |value| settings_of_copy(&[(COPY_TO_BUCKET, value, false)], None).unwrap();
-        assert_eq!(copy("false"), of(&[(COPY_TO_BUCKET, "false")]));
-        assert_eq!(copy("true"), of(&[]));
+    fn a_copy_follows_its_source_out_of_the_bucket_but_never_into_it() {
+        let (excluded, tiered) = ([(COPY_TO_BUCKET, "false")], [("remote.storage.enable", "true")]);
+        let changes = |value, local: &[(&str, &str)]| {
+            let wanted = settings_of_copy(&[(COPY_TO_BUCKET, value, false)], Some(&of(local)));
+            changes_to(&wanted.unwrap(), &of(local)).into_values().collect::<Vec<_>>()
+        };
+        assert_eq!(settings_of_copy(&[(COPY_TO_BUCKET, "false", false)], None), Ok(of(&excluded)));
+        assert_eq!(changes("false", &[]), [Some("false".to_owned())]);
+        assert_eq!(changes("true", &excluded), []);
+        assert_eq!(changes("false", &tiered), []);
     }
 
     #[test]

@@ -138,11 +138,13 @@ impl Standby {
         self.copy_access();
     }
 
-    /// Without a name, all topics.
-    fn promote(&mut self, name: Option<&str>, is_forced: bool) {
+    /// Without a name, all topics. It restores the writes of `users`.
+    fn promote(&mut self, name: Option<&str>, users: &[&str]) {
         let topics = name.map(|name| vec![self.image.topic(name).unwrap().id]);
         let (mirror, now_ms) = (EAST.to_owned(), self.now_ms);
-        self.change(&ChangeMirror::Promote { mirror, topics, is_forced, now_ms });
+        let users = users.iter().map(|it| (*it).to_owned()).collect();
+        let begin = super::facts::FactChange::BeginPromotion { mirror, topics, users, now_ms };
+        self.change(&ChangeMirror::Facts(begin));
         let promoting = self.image.topics_of_mirror(EAST);
         let promoting = promoting.filter(|(_, it)| it.phase == MirrorPhase::Promoting);
         for topic in promoting.map(|(topic, _)| topic.id).collect::<Vec<_>>() {
@@ -178,7 +180,7 @@ const DENY_ALL: &str = "deny * write topic *";
 fn after_a_promotion_only_the_acls_of_the_other_topics_follow_the_source() {
     let mut standby = Standby::new(&[WRITE, GROUP, TRANSACT, OTHER]);
     let stale = standby.image.plan_access(EAST, (&rules(&[]), &standby.quotas), |_| true);
-    standby.promote(Some("orders"), false);
+    standby.promote(Some("orders"), &[]);
     let new_group = "allow team read group team";
     standby.source_has(&[DENY_ALL, "allow eve read topic ord*", new_group]);
     standby.assert_has(&[WRITE, GROUP, TRANSACT, new_group]);
@@ -198,31 +200,37 @@ fn a_planned_promotion_reverts_the_fence_of_its_own_topics() {
     let mut standby = Standby::new(&[WRITE, GROUP, TRANSACT, OTHER]);
     standby.source_has(&[DENY_ALL]);
     standby.assert_has(&[DENY_ALL]);
-    standby.promote(Some("orders"), false);
+    standby.promote(Some("orders"), &["*", "shop", "team"]);
     standby.copy_access();
     standby.assert_has(&[WRITE, TRANSACT]);
-    standby.promote(None, false);
+    standby.promote(None, &["team"]);
     standby.assert_has(&[WRITE, TRANSACT, OTHER]);
     assert!(standby.image.mirrors.history.is_empty());
 }
 
 #[test]
-fn revocations_stay_if_they_are_old_or_the_promotion_is_forced() {
+fn revocations_stay_if_they_are_old_or_their_user_is_not_named() {
     let denied = "deny eve write topic orders";
-    for (is_forced, age_ms) in [(true, 0), (false, 25 * HOUR_MS)] {
+    for (users, age_ms) in [(&["*"][..], 0), (&["*", "eve", "shop"], 25 * HOUR_MS)] {
         let mut standby = Standby::new(&[WRITE]);
         standby.source_has(&[denied]);
         standby.now_ms += age_ms;
         standby.source_has(&[denied, DENY_ALL]);
-        let fences = standby.image.restrictions(
-            EAST,
-            &["orders"].into(),
-            Reverted::by_default(is_forced),
-            standby.now_ms,
-        );
-        assert_eq!(fences.kept.len(), if is_forced { 2 } else { 0 });
-        standby.promote(None, is_forced);
+        let fences = standby.image.restrictions(EAST, &["orders"].into(), &[], standby.now_ms);
+        assert_eq!(fences.kept.len(), if age_ms == 0 { 3 } else { 1 });
+        standby.promote(None, users);
         standby.assert_has(&[denied]);
+    }
+}
+
+#[test]
+fn a_promotion_by_a_broker_of_the_previous_release_reverts_nothing() {
+    for is_forced in [false, true] {
+        let mut standby = Standby::new(&[WRITE]);
+        standby.source_has(&[DENY_ALL]);
+        let (mirror, now_ms) = (EAST.to_owned(), standby.now_ms);
+        standby.change(&ChangeMirror::Promote { mirror, topics: None, is_forced, now_ms });
+        standby.assert_has(&[DENY_ALL]);
     }
 }
 
@@ -231,9 +239,7 @@ fn naming_a_user_restores_nothing_but_its_writes() {
     let (admin, ban) = ("allow shop all topic *", "deny shop all topic other");
     let mut standby = Standby::new(&[admin, GROUP, "allow eve all topic *"]);
     standby.source_has(&[ban, "deny shop write topic orders"]);
-    let (mirror, users) = (EAST.to_owned(), vec!["shop".to_owned()]);
-    let begin = super::facts::FactChange::BeginPromotion { mirror, topics: None, users, now_ms: 0 };
-    standby.change(&ChangeMirror::Facts(begin));
+    standby.promote(None, &["shop"]);
     standby.assert_has(&["allow shop write topic *", ban]);
 }
 
@@ -253,7 +259,7 @@ fn an_allow_is_not_restored_without_the_deny_that_limited_it() {
                 standby.source_has(&[deny]);
             }
             standby.source_has(&[]);
-            standby.promote(None, false);
+            standby.promote(None, &["eve", "shop"]);
             standby.assert_has(&[unlimited]);
         }
     }
@@ -262,7 +268,7 @@ fn an_allow_is_not_restored_without_the_deny_that_limited_it() {
 #[test]
 fn a_later_mirror_does_not_fence_what_an_earlier_one_has_promoted() {
     let mut standby = Standby::new(&[WRITE]);
-    standby.promote(None, false);
+    standby.promote(None, &[]);
     standby.change(&Standby::start(&Standby::config()));
     standby.source_has(&["deny shop write topic orders", DENY_ALL, GROUP]);
     standby.assert_has(&[WRITE, GROUP]);
@@ -279,7 +285,7 @@ fn quotas_follow_the_source_until_a_promotion_and_local_ones_are_listed() {
     standby.quotas = [(of("own"), rate(5)), (of("shop"), rate(5))].into();
     standby.copy_access();
     assert_eq!(standby.plan().local_quotas, [of("own")]);
-    standby.promote(Some("orders"), false);
+    standby.promote(Some("orders"), &[]);
     standby.quotas.insert(of("shop"), rate(1));
     standby.copy_access();
     assert_eq!(standby.image.access().quotas.get(&of("shop")), Some(&rate(5)));
@@ -290,7 +296,7 @@ fn a_removal_keeps_what_promoted_topics_may_need() {
     let denied = "deny eve read group shop";
     let mut standby = Standby::new(&[WRITE, GROUP, OTHER, denied]);
     assert_eq!(standby.image.plan_access_removal(EAST).changes.len(), 4);
-    standby.promote(Some("orders"), false);
+    standby.promote(Some("orders"), &[]);
     let removed = standby.image.plan_access_removal(EAST).changes;
     assert_eq!(removed, [AccessChange::RemoveRule(rule(OTHER))]);
 }
@@ -298,7 +304,7 @@ fn a_removal_keeps_what_promoted_topics_may_need() {
 #[test]
 fn a_promoted_topic_stays_deleted() {
     let mut standby = Standby::new(&[]);
-    standby.promote(Some("orders"), false);
+    standby.promote(Some("orders"), &[]);
     for name in ["orders", "other"] {
         standby.delete(name);
         standby.follow(name, false);

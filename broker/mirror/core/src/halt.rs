@@ -11,7 +11,7 @@ pub enum Halt {
     Unmatched(Offset),
     #[error(
         "the copy was behind for longer than delete.retention.ms, and may lack tombstones from \
-         offset {0} on"
+         offset {0} on; raise that setting at the source, or a new copy may stop again"
     )]
     Stale(Offset),
     #[error("the batch at offset {0} cannot be copied: {1}")]

@@ -1,9 +1,11 @@
 //! What a mirror decides, without I/O or clocks. `docs/design/mirroring.md` has the reasons.
 //!
 //! [`kafka`] encodes the requests to the source and decodes its responses. A [`PartitionCopy`] turns
-//! one partition's responses into appends, and [`compare`] tells whether two logs agree. The hidden modules
-//! decide whether a partition is drained, where a share group starts, and which rights are missing.
+//! one partition's responses into appends, and [`compare`] tells whether two logs agree. [`verdict`] judges
+//! what inspections have found. The other modules decide what an adoption may do, whether a partition is
+//! drained, where a share group starts, and which rights are missing.
 
+pub mod adoption;
 pub mod compare;
 mod convert;
 mod copy;
@@ -13,6 +15,7 @@ pub mod kafka;
 pub mod rights;
 pub mod shares;
 mod tombstones;
+pub mod verdict;
 
 pub use self::{
     convert::{convert, has_old_format},

@@ -5,6 +5,7 @@
 //!
 //! 1. No unfinished job is below the frontier.
 //! 2. If a job from the frontier on may be finished, or may never have been the group's, there is a doubt.
+//! 3. A response without a start offset never lowers the frontier that was copied.
 
 use std::ops::Range;
 
@@ -13,7 +14,7 @@ use tidemark_protocol::Offset;
 /// What Kafka tells of a share group in one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShareState {
-    /// Kafka stores none before the first acknowledgement.
+    /// Kafka stores none before the first acknowledgement, and tells none while it cannot read its state.
     pub start: Option<Offset>,
     /// The number of unfinished jobs.
     pub lag: Option<u64>,
@@ -28,6 +29,15 @@ pub struct Doubt {
 }
 
 impl ShareState {
+    /// Takes the frontier that was copied earlier for the start offset, if Kafka has told none.
+    #[must_use]
+    pub fn or_copied(self, frontier: Option<Offset>) -> Self {
+        match (self.start, frontier) {
+            (None, Some(1..)) => Self { start: frontier, lag: None },
+            _ => self,
+        }
+    }
+
     /// `earlier_end` is an end that the log had before Kafka was asked.
     pub fn frontier(self, earlier_end: Offset) -> Offset {
         match (self.start, self.lag) {

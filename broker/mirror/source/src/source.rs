@@ -122,6 +122,14 @@ impl Source {
         self.passwords.get(turn.checked_rem(self.passwords.len())?)
     }
 
+    /// Whether connections to its brokers have a password, a token or a client certificate.
+    pub fn has_login(&self) -> bool {
+        let has_certificate = |tls: &Tls| tls.config.client_auth_cert_resolver.has_certs();
+        !self.passwords.is_empty()
+            || self.oauth.is_some()
+            || self.tls.as_ref().is_some_and(has_certificate)
+    }
+
     /// Whether it logs in with something that its file contains.
     pub(crate) fn has_credentials(&self) -> bool {
         let mut endpoints = self.oauth.iter().filter_map(OAuth::endpoint).chain(&self.registry);

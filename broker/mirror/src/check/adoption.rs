@@ -1,66 +1,75 @@
 //! Predicts what becomes of the existing topics that a mirror would adopt.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
+use tidemark_controller::{Image, Topic};
 use tidemark_mirror_core::{
     Halt, PartitionCopy, Standing,
+    adoption::older_records,
     kafka::{Limit, Wanted},
+    verdict::Kind,
 };
 use tidemark_node::Node;
 use tidemark_protocol::{
-    BrokerId, Offset, TopicPartition,
+    BrokerId, Offset, TimestampMs, TopicPartition,
     batch::BatchHeader,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
         FetchPartition, FetchRequest, Isolation, ListOffsetsPartition, ListOffsetsRequest,
-        OffsetQuery,
+        OffsetQuery, OlderRecords,
     },
 };
+use tidemark_service::list_offsets::search;
 use tokio::time::{Instant, timeout};
 
-use super::{Check, SAMPLING_TIME, note};
-use crate::{Mirrors, fetch, log};
+use super::{Check, SAMPLING_TIME};
+use crate::{Mirrors, fetch, findings::first_halted, log};
 
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader may take to get the last batch from the bucket.
 const DOWNLOAD_WAIT_MS: u32 = 4_000;
 const UNINSPECTED: &str = "was not compared with the source, so its copy may stop";
 
-/// Partitions of this cluster by their leaders.
-type Led = BTreeMap<BrokerId, Vec<TopicPartition>>;
+/// Partitions of this cluster, each with its leader at the source.
+type Partitions = Vec<(TopicPartition, i32, Wanted)>;
 
 impl Check<'_> {
-    pub(super) async fn inspect_adopted(&mut self) -> Result<(), String> {
-        let (node, image) = (&self.mirrors.node, self.image.clone());
-        let (mut adopted, mut led) = (Vec::new(), Led::new());
-        for ((name, partition), source_leader, wanted) in &self.partitions {
-            let topic = image.topic(name).filter(|it| image.mirrored(it.id).is_none());
-            let Some((topic, state)) = topic.and_then(|it| Some((it, it.partition(*partition)?)))
-            else {
-                continue;
-            };
+    /// The selected partitions that exist here, in the topics that are chosen.
+    fn existing(&self, is_chosen: impl Fn(&Topic) -> bool) -> Partitions {
+        let existing = self.partitions.iter().filter_map(|((name, partition), leader, wanted)| {
+            let topic = self.image.topic(name).filter(|it| is_chosen(it))?;
             let id = TopicPartition { topic_id: topic.id, partition: *partition };
-            adopted.push((id, *source_leader, wanted.clone()));
-            if let Some(leader) = state.leader {
-                led.entry(leader).or_default().push(id);
-            }
-        }
-        let stable = local_ends(node, &led, Isolation::ReadCommitted).await;
-        let ends = local_ends(node, &led, Isolation::ReadUncommitted).await;
+            topic.partition(*partition).map(|_| (id, *leader, wanted.clone()))
+        });
+        existing.collect()
+    }
+
+    pub(super) async fn inspect_adopted(&mut self) -> Result<(), String> {
+        let (node, image) = (&self.mirrors.node, Arc::clone(&self.image));
+        let is_adopted = |topic: &Topic| image.mirrored(topic.id).is_none();
+        // A replacement saves only the records from the first difference on.
+        let is_replaced =
+            |it: &Topic| self.request.is_fail_back && first_halted(&image, it).is_some();
+        self.inspect_older(self.existing(|it| is_adopted(it) || is_replaced(it))).await?;
+        let adopted = self.existing(is_adopted);
+        let latest: Vec<_> =
+            adopted.iter().map(|(id, ..)| query(*id, OffsetQuery::Latest)).collect();
+        let stable = local_offsets(node, &latest, Isolation::ReadCommitted).await;
+        let ends = local_offsets(node, &latest, Isolation::ReadUncommitted).await;
         let source_ends = self.client.limits(&adopted, Limit::HighWatermark).await?;
         let deadline = Instant::now() + SAMPLING_TIME;
         for (id, source_leader, wanted) in adopted {
             let (Some(stable), Some(&end), Ok(source_end)) =
                 (stable.get(&id), ends.get(&id), &source_ends[&id])
             else {
-                note(&mut self.warnings, &wanted.topic, UNINSPECTED);
+                self.findings.push(Kind::Caveat.of_topic(&wanted.topic, UNINSPECTED));
                 continue;
             };
             if *stable < end {
                 // The source's marker would decide its records, whatever its producer is told here.
                 let finding = "has an open transaction here; wait for its timeout, or end it with \
                                `tidemark txn abort`";
-                note(&mut self.blockers, &wanted.topic, finding);
+                self.findings.push(Kind::Uncopyable.of_topic(&wanted.topic, finding));
             }
             let verdict = match end {
                 0 => Some(Ok(())),
@@ -73,16 +82,58 @@ impl Check<'_> {
                     self.topics.entry(wanted.topic.clone()).and_modify(|it| it.is_stopped = true);
                     let finding = "the source does not continue the records that it has here, so its \
                                    copy will stop; check that the source is the cluster in use";
-                    note(&mut self.warnings, &wanted.topic, finding);
+                    self.findings.push(Kind::Caveat.of_topic(&wanted.topic, finding));
                 }
-                None => note(&mut self.warnings, &wanted.topic, UNINSPECTED),
+                None => self.findings.push(Kind::Caveat.of_topic(&wanted.topic, UNINSPECTED)),
             }
         }
         Ok(())
     }
 
+    /// Finds the records that these partitions lose, because the source has deleted them.
+    async fn inspect_older(&mut self, mut partitions: Partitions) -> Result<(), String> {
+        let (node, isolation) = (&self.mirrors.node, Isolation::ReadUncommitted);
+        let source_starts = self.client.limits(&partitions, Limit::Start).await?;
+        partitions.retain(|(id, ..)| source_starts[id] != Ok(0));
+        let all = |kind| partitions.iter().map(|(id, ..)| query(*id, kind)).collect::<Vec<_>>();
+        let starts = local_offsets(node, &all(OffsetQuery::Earliest), isolation).await;
+        let ends = local_offsets(node, &all(OffsetQuery::Latest), isolation).await;
+        let searches = all(OffsetQuery::Timestamp).into_iter().filter_map(|mut it| {
+            let id = it.partition;
+            it.timestamp_ms = kept_since_ms(&self.image, id, node.clock.wall_ms())?;
+            (starts.get(&id)? < source_starts[&id].as_ref().ok()?).then_some(it)
+        });
+        let retained = local_offsets(node, &searches.collect::<Vec<_>>(), isolation).await;
+        let mut counts = BTreeMap::<&str, u64>::new();
+        for (id, _, Wanted { topic, partition, .. }) in &partitions {
+            let first = retained.get(id).or(starts.get(id));
+            let (Some(first), Some(end), Ok(source_start)) =
+                (first, ends.get(id), &source_starts[id])
+            else {
+                let text = "its log start cannot be compared with the source's, because a partition is \
+                            not available";
+                self.findings.push(Kind::Unavailable.of_topic(topic, text));
+                continue;
+            };
+            if let Some(older) = older_records(*first..*end, *source_start) {
+                *counts.entry(topic).or_default() += older.end - older.start;
+                let (topic, partition) = (topic.to_string(), *partition);
+                let older = OlderRecords { topic, partition, start: older.start, end: older.end };
+                self.response.older_records.push(older);
+            }
+        }
+        for (topic, count) in counts {
+            let text = format!(
+                "the source has deleted up to {count} older records that the retention here keeps, and the \
+                 adoption deletes them here too"
+            );
+            self.findings.push(Kind::OlderRecords.of_topic(topic, text));
+        }
+        Ok(())
+    }
+
     /// Takes the first step of a copy. `None`: one of the two logs could not be read in time.
-    async fn continues(
+    pub(super) async fn continues(
         &mut self,
         id: TopicPartition,
         end: Offset,
@@ -92,7 +143,9 @@ impl Check<'_> {
     ) -> Result<Option<Result<(), Halt>>, String> {
         let reading = timeout(LEADER_TIMEOUT, last_batch(self.mirrors, id, end));
         let last = if Instant::now() < deadline { reading.await.ok().flatten() } else { None };
-        let Some(last) = last.filter(|it| it.record_count > 0) else { return Ok(None) };
+        let Some(last) = last.filter(|it| it.record_count > 0 && it.last_offset() < end) else {
+            return Ok(None);
+        };
         let mut copy = PartitionCopy::new(end, Some(last));
         wanted.offset = copy.fetch_offset(wanted.leader_epoch);
         let fetched = fetch::one(&mut self.client, source_leader, &wanted, 1, deadline).await?;
@@ -107,41 +160,65 @@ impl Check<'_> {
     }
 }
 
-/// The ends that consumers see. The partitions of a leader that does not respond are missing.
-async fn local_ends(
+/// The time of the oldest records that a partition's own retention keeps. `None`: it may keep all.
+fn kept_since_ms(image: &Image, id: TopicPartition, now_ms: TimestampMs) -> Option<TimestampMs> {
+    // A copy that has settings to get back has the source's retention.
+    let topic =
+        image.topic_by_id(id.topic_id).filter(|it| image.cleanup_to_restore(it).is_empty())?;
+    let retention_ms = topic.config.retention_ms.filter(|_| topic.config.cleanup_policy.delete)?;
+    Some(now_ms.saturating_sub_unsigned(retention_ms)).filter(|ms| *ms > 0)
+}
+
+fn query(partition: TopicPartition, query: OffsetQuery) -> ListOffsetsPartition {
+    ListOffsetsPartition { partition, leader_epoch: None, query, timestamp_ms: 0 }
+}
+
+/// The offsets that consumers get. The partitions of a leader that does not respond are missing.
+async fn local_offsets(
     node: &Node,
-    led: &Led,
+    queries: &[ListOffsetsPartition],
     isolation: Isolation,
 ) -> BTreeMap<TopicPartition, Offset> {
-    let own = |id: &TopicPartition| {
-        let view = node.partitions.get(*id)?;
-        let end = view.latest_offset().ok()?;
-        Some((
-            *id,
-            if isolation == Isolation::ReadCommitted { view.last_stable_offset() } else { end },
-        ))
-    };
-    let latest = |id: &TopicPartition| ListOffsetsPartition {
-        partition: *id,
-        leader_epoch: None,
-        query: OffsetQuery::Latest,
-        timestamp_ms: 0,
-    };
-    let mut ends = BTreeMap::new();
-    for (&leader, ids) in led {
-        if leader == node.id {
-            ends.extend(ids.iter().filter_map(own));
-            continue;
-        }
-        for some in ids.chunks(REQUEST_PARTITIONS_MAX) {
-            let request =
-                ListOffsetsRequest { partitions: some.iter().map(latest).collect(), isolation };
-            let response = node.control.peers().ask(leader, &request, LEADER_TIMEOUT).await;
-            let listed = some.iter().zip(response.into_iter().flat_map(|(it, _)| it.partitions));
-            ends.extend(listed.filter_map(|(id, listed)| Some((*id, listed.ok()?.offset))));
+    let (image, mut led) = (node.image(), BTreeMap::<BrokerId, Vec<_>>::new());
+    for query in queries {
+        if let Some(leader) = image.partition(query.partition).and_then(|it| it.leader) {
+            led.entry(leader).or_default().push(query.clone());
         }
     }
-    ends
+    let mut offsets = BTreeMap::new();
+    for query in led.remove(&node.id).unwrap_or_default() {
+        offsets.extend(own_offset(node, &query, isolation).await.map(|it| (query.partition, it)));
+    }
+    for (leader, queries) in led {
+        for some in queries.chunks(REQUEST_PARTITIONS_MAX) {
+            let request = ListOffsetsRequest { partitions: some.to_vec(), isolation };
+            let response = node.control.peers().ask(leader, &request, LEADER_TIMEOUT).await;
+            let listed = some.iter().zip(response.into_iter().flat_map(|(it, _)| it.partitions));
+            offsets.extend(
+                listed.filter_map(|(it, listed)| Some((it.partition, listed.ok()?.offset))),
+            );
+        }
+    }
+    offsets
+}
+
+async fn own_offset(
+    node: &Node,
+    query: &ListOffsetsPartition,
+    isolation: Isolation,
+) -> Option<Offset> {
+    let view = node.partitions.get(query.partition)?;
+    let end = view.latest_offset().ok()?;
+    match query.query {
+        OffsetQuery::Earliest => view.known_log_start_offset().ok(),
+        OffsetQuery::Timestamp => {
+            let searching = Box::pin(search(node, &view, query.timestamp_ms, end));
+            let found = timeout(LEADER_TIMEOUT, searching).await.ok()?.ok()?;
+            Some(found.map_or(end, |(offset, _)| offset))
+        }
+        _ if isolation == Isolation::ReadCommitted => Some(view.last_stable_offset()),
+        _ => Some(end),
+    }
 }
 
 async fn last_batch(mirrors: &Mirrors, id: TopicPartition, end: Offset) -> Option<BatchHeader> {

@@ -1,78 +1,154 @@
 //! Checks that a fail-back reverses a promotion. It may replace topics, so it must never take the cluster
 //! that is in use for the one that was left, as it would if it were run twice or in the wrong direction.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc};
 
-use tidemark_mirror_core::kafka::ReadState;
+use tidemark_mirror_core::{
+    adoption::{InUse, LastBatch, Promotions, ends_at_promotion},
+    kafka::{Limit, ReadState},
+    verdict::Kind,
+};
 use tidemark_protocol::{
-    ErrorCode,
-    messages::{MirrorConfig, PromotedTopic, StateRequest, StateResponse},
+    ErrorCode, TopicPartition,
+    messages::{PromotedTopic, StateRequest, StateResponse},
+};
+use tokio::time::Instant;
+
+use super::{Check, SAMPLING_TIME};
+use crate::{
+    client::{Client, wanted},
+    topics,
 };
 
-use super::{Check, note};
-use crate::topics;
+type Promoted = BTreeMap<String, PromotedTopic>;
+
+/// By topic. It is empty if the source is Kafka or an earlier release.
+pub(crate) async fn promoted_at_source(client: &mut Client) -> Result<Promoted, String> {
+    match client.call_optional(ReadState::new(StateRequest::Promotions)).await? {
+        Some(Ok(StateResponse::Promotions(promoted))) => {
+            Ok(promoted.into_iter().map(|it| (it.name.clone(), it)).collect())
+        }
+        Some(Err(failure)) if failure.code != ErrorCode::UnsupportedApi => {
+            Err(format!("the source does not tell its promotions: {failure}"))
+        }
+        _ => Ok(Promoted::new()),
+    }
+}
 
 impl Check<'_> {
-    /// Also makes the mirror copy access if the one that it reverses did.
-    pub(super) async fn inspect_fail_back(
-        &mut self,
-        mirror: &str,
-        config: &mut MirrorConfig,
-    ) -> Result<(), String> {
+    /// Makes an adoption copy access if the mirror that it reverses did. Breaks if a fail-back has nothing
+    /// to reverse.
+    pub(super) async fn inspect_promotions(&mut self) -> Result<ControlFlow<()>, String> {
         let (cluster, own_id) = (Arc::clone(&self.client.cluster), &self.mirrors.node.cluster_id);
-        let mut promoted = self.promoted_at_source().await?;
-        if promoted.iter().any(|it| it.source == *own_id) {
-            promoted.retain(|it| it.source == *own_id);
-        } else if let Some(PromotedTopic { source, .. }) = promoted.first() {
-            self.response.warnings.push(format!(
+        let mut promoted = promoted_at_source(&mut self.client).await?;
+        if promoted.values().any(|it| it.source == *own_id) {
+            promoted.retain(|_, it| it.source == *own_id);
+        } else if let Some(PromotedTopic { source, .. }) = promoted.values().next() {
+            self.warn(format!(
                 "the source was a standby of cluster {source}, and not of this one; continue only if \
                  this cluster replaces that one, as after a restore"
             ));
         }
-        let theirs: BTreeMap<_, _> = promoted.iter().map(|it| (it.name.as_str(), it)).collect();
-        let (mut is_reversal, mut copied_access) = (false, false);
-        for (name, _) in topics::selected(&cluster, config) {
-            let theirs = theirs.get(&**name);
-            is_reversal |= theirs.is_some();
-            copied_access |= theirs.is_some_and(|it| it.copied_access);
-            // A copy was adopted by an earlier run, or by an operator who knows better.
-            let topic = self.image.topic(name).filter(|it| self.image.mirrored(it.id).is_none());
-            let Some(topic) = topic else { continue };
-            let ours = self.image.promotion(topic.id).filter(|it| it.source == cluster.id);
-            if ours.map(|it| it.epoch) > theirs.map(|it| it.epoch) {
-                let finding = format!(
-                    "was last promoted here, so this cluster counts as the one in use; if the applications \
-                     do run on the source, run `tidemark mirror start {mirror} --adopt` first"
-                );
-                note(&mut self.blockers, name, finding);
-            } else if theirs.is_none() {
-                let finding = "exists in both clusters, but the source has not promoted it; exclude it, or \
-                               export it and delete it here";
-                note(&mut self.blockers, name, finding);
-            }
+        let selected = topics::selected(&cluster, &self.request.config);
+        let selected: Vec<_> = selected.map(|(name, _)| Arc::clone(name)).collect();
+        if self.request.is_fail_back
+            && self.inspect_direction(&selected, &promoted).await?.is_break()
+        {
+            return Ok(ControlFlow::Break(()));
         }
-        if !is_reversal {
-            return Err(format!(
-                "the source has promoted none of these topics at feature level 5, so there is nothing to \
-                 reverse; if it did so at a lower level, use `tidemark mirror start {mirror} --adopt`"
-            ));
+        let copied_access =
+            |name: &Arc<str>| promoted.get(&**name).is_some_and(|it| it.copied_access);
+        let inherits = selected.iter().any(copied_access)
+            || self.image.mirror(self.request.name).is_some_and(|it| it.config.copies_access);
+        if inherits && !std::mem::replace(&mut self.request.config.copies_access, true) {
+            let text = "the mirror also copies ACLs, quotas and users";
+            self.findings.push(Kind::Information.of_mirror(text));
         }
-        config.copies_access |=
-            copied_access || self.image.mirror(mirror).is_some_and(|it| it.config.copies_access);
-        if config.copies_access {
-            self.response.add_notes(["the mirror also copies ACLs, quotas and users".to_owned()]);
-        }
-        Ok(())
+        Ok(ControlFlow::Continue(()))
     }
 
-    /// It is empty if the source is Kafka or an earlier release.
-    async fn promoted_at_source(&mut self) -> Result<Vec<PromotedTopic>, String> {
-        match self.client.call_optional(ReadState::new(StateRequest::Promotions)).await? {
-            Some(Ok(StateResponse::Promotions(promoted))) => Ok(promoted),
-            Some(Err(failure)) if failure.code != ErrorCode::UnsupportedApi => {
-                Err(format!("the source does not tell its promotions: {failure}"))
-            }
-            _ => Ok(Vec::new()),
+    async fn inspect_direction(
+        &mut self,
+        selected: &[Arc<str>],
+        promoted: &Promoted,
+    ) -> Result<ControlFlow<()>, String> {
+        let (image, mirror) = (Arc::clone(&self.image), self.request.name);
+        let has_promoted = selected.iter().any(|name| promoted.contains_key(&**name));
+        // An operator who knows better has adopted topics.
+        let has_adopted = image.topics_of_mirror(mirror).any(|(it, _)| image.is_adopted(it.id));
+        let adopt = format!(
+            "if the applications do run on the source, run `tidemark mirror start {mirror} --adopt` first"
+        );
+        if !has_promoted && !has_adopted {
+            self.findings.push(Kind::WrongDirection.of_mirror(format!(
+                "the source has no record of promoting these topics, so there is nothing to reverse; {adopt}"
+            )));
+            return Ok(ControlFlow::Break(()));
         }
+        let (mut used_here, mut unrelated) = (Vec::new(), Vec::new());
+        let existing = selected.iter().filter_map(|name| image.topic(name));
+        for topic in existing.filter(|it| image.mirrored(it.id).is_none()) {
+            let here = image.promotion(topic.id).filter(|it| it.source == self.client.cluster.id);
+            let at_source = promoted.get(&*topic.name).map(|it| it.epoch);
+            match (Promotions { here: here.map(|it| it.epoch), at_source }).in_use() {
+                InUse::Here => used_here.push(&topic.name),
+                InUse::Unknown => unrelated.push(&topic.name),
+                InUse::Source => {}
+            }
+        }
+        if used_here.is_empty() && unrelated.is_empty() {
+            return Ok(ControlFlow::Continue(()));
+        }
+        let has_copies = image.topics_of_mirror(mirror).next().is_some();
+        if used_here.len() == selected.len()
+            && !has_copies
+            && self.is_left_as_promoted(selected).await?
+        {
+            self.response.is_complete = true;
+            return Ok(ControlFlow::Break(()));
+        }
+        let text =
+            format!("was last promoted here, so this cluster counts as the one in use; {adopt}");
+        self.findings.extend(used_here.iter().map(|it| Kind::WrongDirection.of_topic(it, &*text)));
+        let text = "exists in both clusters, but the source has not promoted it; exclude it, or export \
+                    it and delete it here";
+        self.findings.extend(unrelated.iter().map(|it| Kind::WrongDirection.of_topic(it, text)));
+        Ok(ControlFlow::Break(()))
+    }
+
+    /// Whether the source's logs still end where they did when these topics were promoted here.
+    async fn is_left_as_promoted(&mut self, names: &[Arc<str>]) -> Result<bool, String> {
+        let (image, cluster) = (Arc::clone(&self.image), Arc::clone(&self.client.cluster));
+        let mut partitions = Vec::new();
+        for topic in names.iter().filter_map(|name| image.topic(name)) {
+            let source = &cluster.topics[&topic.name];
+            for (partition, _) in (0..).zip(&source.partitions) {
+                let id = TopicPartition { topic_id: topic.id, partition };
+                let found = wanted(&topic.name, source, partition, |_| 0);
+                partitions.extend(found.map(|(leader, wanted)| (id, leader, wanted)));
+            }
+        }
+        let ends = self.client.limits(&partitions, Limit::HighWatermark).await?;
+        let deadline = Instant::now() + SAMPLING_TIME;
+        for (id, leader, wanted) in partitions {
+            let unknown =
+                |why| format!("the source does not tell the end of {}: {why}", wanted.topic);
+            let end = ends[&id].clone().map_err(unknown)?;
+            let promoted_at = image.promoted_at(id).map_or(0, |it| it.offset);
+            let compared = if (1..promoted_at).contains(&end) {
+                self.continues(id, end, leader, wanted, deadline).await?
+            } else {
+                None
+            };
+            let last = match compared {
+                Some(Ok(())) => LastBatch::Equal,
+                Some(Err(_)) => LastBatch::Different,
+                None => LastBatch::Uncompared,
+            };
+            if !ends_at_promotion(end, promoted_at, last) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     }
 }

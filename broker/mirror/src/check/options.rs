@@ -1,20 +1,15 @@
 //! What a mirror's options leave out, replace or take over.
 
-use tidemark_controller::{ChangeMirror, MirrorPhase};
-use tidemark_protocol::{ids::AUDIT_TOPIC_ALIAS, messages::MirrorConfig};
+use tidemark_controller::ChangeMirror;
+use tidemark_mirror_core::verdict::Kind;
+use tidemark_protocol::ids::AUDIT_TOPIC_ALIAS;
 
-use super::{Check, note};
+use super::{Check, Request};
 use crate::topics;
 
 impl Check<'_> {
-    /// Whether the mirror has promoted a topic of this name, which it then leaves alone.
-    pub(super) fn is_promoted(&self, mirror: &str, name: &str) -> bool {
-        let state = self.image.topic(name).and_then(|topic| self.image.mirror_state(topic.id));
-        state.is_some_and(|it| it.mirror == mirror && it.phase == MirrorPhase::Promoted)
-            || self.image.is_deleted_after_promotion(mirror, name)
-    }
-
-    pub(super) fn inspect_options(&mut self, mirror: &str, config: &MirrorConfig, adopts: bool) {
+    pub(super) fn inspect_options(&mut self) {
+        let Request { name: mirror, ref config, adopts, .. } = self.request;
         let (image, cluster) = (&self.image, &self.client.cluster);
         let start = ChangeMirror::Start {
             mirror: mirror.to_owned(),
@@ -22,14 +17,12 @@ impl Check<'_> {
             cluster_id: cluster.id.clone(),
             now_ms: 0,
         };
-        self.response.blockers.extend(image.has_mirror_change(&start).err().map(|it| it.message));
+        let refusal = image.has_mirror_change(&start).err();
+        self.findings.extend(refusal.map(|it| Kind::Uncopyable.of_mirror(it.message)));
         let dropped = image.mirror(mirror).map(|known| known.config.dropped_by(config));
         if let Some(dropped) = dropped.filter(|it| !it.is_empty()) {
-            self.response.warnings.push(format!(
-                "the new options of mirror {mirror} drop {}; `tidemark mirror alter` can set that \
-                 again",
-                dropped.join(" ")
-            ));
+            let text = format!("the new options of mirror {mirror} drop {}", dropped.join(" "));
+            self.findings.push(Kind::DroppedOptions.of_mirror(text));
         }
         for name in cluster.topics.keys().filter(|it| topics::is_left_to_platform(config, it)) {
             if image.topic(name).is_none() {
@@ -38,7 +31,7 @@ impl Check<'_> {
                 } else {
                     "the source's platform writes it, so it is copied only if --topics names it"
                 };
-                note(&mut self.notes, name, finding);
+                self.findings.push(Kind::Information.of_topic(name, finding));
             }
         }
         let writable = image.topics().filter(|it| adopts && image.mirrored(it.id).is_none());
@@ -48,7 +41,7 @@ impl Check<'_> {
             } else {
                 "exists only here, and stays writable; delete it if the source has deleted it"
             };
-            note(&mut self.warnings, &topic.name, finding);
+            self.findings.push(Kind::Caveat.of_topic(&topic.name, finding));
         }
     }
 }

@@ -6,7 +6,10 @@
 
 use std::time::Duration;
 
-use tidemark_mirror_core::kafka::DescribeQuorum;
+use tidemark_mirror_core::{
+    kafka::DescribeQuorum,
+    verdict::{Finding, Kind},
+};
 use tidemark_protocol::kafka::ResponseError;
 use tokio::time::{Instant, timeout};
 
@@ -39,21 +42,22 @@ pub(super) struct ControllerCheck {
 }
 
 impl Client {
-    /// Repeats the check if it has expired. Returns a warning for the mirror's status.
-    pub(crate) async fn watch_controller(&mut self) -> Result<Option<String>, String> {
+    /// Repeats the check if it has expired. Returns a finding for the mirror's status.
+    pub(crate) async fn watch_controller(&mut self) -> Result<Option<Finding>, String> {
         let contact = match self.controller_check.filter(|it| Instant::now() < it.expires) {
             Some(check) => check.contact,
             None => self.ask_controller().await?,
         };
-        Ok((contact == Contact::Denied).then(|| DENIED.to_owned()))
+        Ok((contact == Contact::Denied).then(|| Kind::RightMissing.of_mirror(DENIED)))
     }
 
-    /// Checks before a planned promotion. Returns a warning if the source has no such check.
-    pub(crate) async fn confirm_controller(&mut self) -> Result<Option<String>, String> {
-        match self.ask_controller().await? {
-            Contact::Confirmed => Ok(None),
-            Contact::Denied => Err(DENIED.to_owned()),
-            Contact::Unsupported => Ok(Some(format!(
+    /// Checks before a planned promotion.
+    pub(crate) async fn confirm_controller(&mut self) -> Option<Finding> {
+        match self.ask_controller().await {
+            Err(why) => Some(Kind::Unavailable.of_mirror(why)),
+            Ok(Contact::Confirmed) => None,
+            Ok(Contact::Denied) => Some(Kind::RightMissing.of_mirror(DENIED)),
+            Ok(Contact::Unsupported) => Some(Kind::Caveat.of_mirror(format!(
                 "the source is too old to confirm that its brokers are not cut off; records may \
                  be missing if it has more running brokers than the {} that it lists",
                 self.cluster.brokers.len()

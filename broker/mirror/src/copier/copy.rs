@@ -62,6 +62,8 @@ pub(crate) struct Copy {
     pub(super) served: u64,
     uncommitted_bytes: usize,
     trimmed_to: Offset,
+    /// Where the last trim that has begun ends.
+    trim_target: Offset,
     retry_at: Option<Instant>,
     /// With the time from which it is reported.
     problem: Option<(String, Instant)>,
@@ -107,6 +109,7 @@ impl Copy {
             served: 0,
             uncommitted_bytes: 0,
             trimmed_to: 0,
+            trim_target: 0,
             retry_at: None,
             problem: None,
             followed_at: None,
@@ -247,6 +250,7 @@ impl Copy {
             self.machine.as_ref().filter(|_| !self.is_trimming && !self.is_halted)?.source();
         let to = start.min(self.view.high_watermark());
         self.is_trimming = to > self.trimmed_to && to > self.view.log_start_offset();
+        self.trim_target = self.trim_target.max(to);
         self.is_trimming.then(|| (self.ticket(), to))
     }
 
@@ -397,7 +401,9 @@ impl Copy {
         // The high watermark of a sealed log is the offset of its promotion.
         progress.is_sealed =
             self.is_sealed && progress.high_watermark == self.view.reader.log_end_offset();
-        progress.log_start = Some(self.view.log_start_offset().max(self.trimmed_to));
+        // A promotion raises offsets to this start, so a trim that is still in progress counts.
+        let trimmed_to = if self.is_sealed { self.trim_target } else { self.trimmed_to };
+        progress.log_start = Some(self.view.log_start_offset().max(trimmed_to));
         progress.is_suspect = self.machine.as_ref().is_some_and(PartitionCopy::is_suspect);
         progress.is_following = self.followed_at.is_some()
             && !self.must_recheck

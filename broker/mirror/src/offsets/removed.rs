@@ -5,54 +5,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::try_join_all;
-use tidemark_controller::{MirrorPhase, names::quote};
+use tidemark_controller::names::quote;
 use tidemark_mirror_core::kafka::{Limit, OffsetFetch, Wanted};
-use tidemark_node::coordinators::{topics::GROUPS, watch::led};
-use tidemark_protocol::{
-    BrokerId, Failure, TopicPartition,
-    messages::{CopyProgress, ListMirrorOffsetsRequest, ListMirrorOffsetsResponse},
-};
+use tidemark_protocol::{Failure, TopicPartition, messages::CopyProgress};
 
-use super::{COORDINATOR_TIMEOUT, Reading};
+use super::{
+    Reading,
+    listing::{self, Offsets},
+};
 use crate::{Mirrors, client::Client, some_of};
 
-/// Entries of one page, each with a group id of up to 1 KiB.
-const PAGE_OFFSETS: usize = 2_000;
 /// Kafka's error for a group that does not exist, or is of a type without offsets.
 const GROUP_ID_NOT_FOUND: i16 = 69;
-
-/// Partitions by group.
-type Offsets = BTreeMap<String, Vec<TopicPartition>>;
-
-/// A page of the offsets that a mirror may replace at this broker's coordinators.
-pub(crate) async fn list(
-    mirrors: &Mirrors,
-    request: ListMirrorOffsetsRequest,
-) -> Result<ListMirrorOffsetsResponse, Failure> {
-    let (image, mut response) = (mirrors.node.image(), ListMirrorOffsetsResponse::default());
-    image.require_mirror(&request.name)?;
-    for partition in led(&mirrors.node, GROUPS) {
-        let (image, request) = (image.clone(), request.clone());
-        let page = mirrors.coordinators.groups.visit(partition, move |machine| {
-            let since_ms = |topic| {
-                let state = image.mirrored(topic).filter(|it| it.mirror == request.name)?;
-                (state.phase == MirrorPhase::Copying).then_some(state.since_ms)
-            };
-            let after = request.after.as_ref().map(|(group, id)| (group.as_str(), *id));
-            let offsets = machine.state().replaceable_offsets(&since_ms, after);
-            offsets
-                .take(PAGE_OFFSETS + 1)
-                .map(|(group, id)| (group.to_owned(), id))
-                .collect::<Vec<_>>()
-        });
-        response.offsets.extend(page.await?);
-    }
-    response.offsets.sort();
-    response.has_more = response.offsets.len() > PAGE_OFFSETS;
-    response.offsets.truncate(PAGE_OFFSETS);
-    Ok(response)
-}
 
 /// The offsets in this cluster that the reading lacks, in the partitions that it was for.
 async fn missing(
@@ -61,38 +25,13 @@ async fn missing(
     reading: &Reading<TopicPartition>,
     partitions: &BTreeMap<TopicPartition, &(TopicPartition, i32, Wanted)>,
 ) -> Result<Offsets, Failure> {
-    let node = &mirrors.node;
     let read: BTreeSet<_> = reading
         .groups
         .iter()
         .flat_map(|(group, offsets)| offsets.iter().map(move |(id, _)| (group.as_str(), *id)))
         .collect();
-    let ask = async |broker: BrokerId| {
-        let (mut found, mut after) = (Vec::new(), None);
-        loop {
-            let request = ListMirrorOffsetsRequest::new(name.to_owned(), after);
-            let page = if broker == node.id {
-                list(mirrors, request).await
-            } else {
-                node.control.peers().call(broker, &request, COORDINATOR_TIMEOUT).await
-            }?;
-            after = page.offsets.last().filter(|_| page.has_more).cloned();
-            found.extend(page.offsets.into_iter().filter(|(group, id)| {
-                partitions.contains_key(id) && !read.contains(&(group.as_str(), *id))
-            }));
-            if after.is_none() {
-                return Ok::<_, Failure>(found);
-            }
-        }
-    };
-    let image = node.image();
-    let coordinators = image.topic(GROUPS).into_iter().flat_map(|topic| &topic.partitions);
-    let brokers: BTreeSet<_> = coordinators.filter_map(|it| it.leader).collect();
-    let mut missing = Offsets::new();
-    for (group, id) in try_join_all(brokers.into_iter().map(ask)).await?.into_iter().flatten() {
-        missing.entry(group).or_default().push(id);
-    }
-    Ok(missing)
+    let is_missing = |group: &str, id| partitions.contains_key(&id) && !read.contains(&(group, id));
+    listing::replaceable(mirrors, name, is_missing).await
 }
 
 /// Adds the offsets to remove to the reading. Returns a finding about the groups that were copied

@@ -4,13 +4,20 @@
 use std::collections::BTreeMap;
 
 use tidemark_controller::names::quote;
-use tidemark_mirror_core::shares::Doubt;
+use tidemark_mirror_core::{
+    shares::Doubt,
+    verdict::{Finding, Kind},
+};
 use tidemark_protocol::{
     TopicId, TopicPartition,
     messages::{GroupQueues, QueueOrigin},
 };
 
-use super::{Mode, Round, queue_source::SourceQueues, queues::Copied};
+use super::{
+    Round,
+    queue_source::{SourceQueues, group_in, progress_in},
+    queues::Copied,
+};
 use crate::progress::gather;
 
 /// Most partitions that get a warning of their own before a promotion, and in `status`.
@@ -27,47 +34,46 @@ pub(super) async fn report(
     if source.states.is_empty() {
         return;
     }
-    let (progress, mut warnings) = (gather(round.mirrors, round.name).await.partitions, Vec::new());
-    let is_final = round.mode == Mode::Final;
+    let (progress, mut findings) = (gather(round.mirrors, round.name).await.partitions, Vec::new());
+    let is_final = round.mode.is_final();
     for theirs in &source.groups {
         let Some(states) = source.states.get(&theirs.group) else { continue };
-        let ours =
-            here.binary_search_by_key(&&theirs.group, |it| &it.group).ok().map(|at| &here[at]);
+        let ours = group_in(here, &theirs.group);
         for (source_id, copy) in theirs.topics.iter().filter_map(|(id, _)| copies.get_key_value(id))
         {
+            let ours: BTreeMap<_, _> =
+                progress_in(ours, copy.topic.id).map(|it| (it.partition, it)).collect();
             for partition in 0..copy.topic.partition_count() {
                 let id = TopicPartition { topic_id: copy.topic.id, partition };
                 let state = states.get(&TopicPartition { topic_id: *source_id, partition });
-                let state = state.copied().unwrap_or_default();
+                let (state, ours) = (state.copied().unwrap_or_default(), ours.get(&partition));
                 // While the workers run, the start offset trails them all the time.
                 let log = progress.get(&id).filter(|_| is_final || state.start.is_none());
+                let state = state.or_copied(ours.and_then(|it| it.frontier));
                 let doubt =
                     log.and_then(|it| state.doubt(it.log_start.unwrap_or(0)..it.high_watermark));
-                if let Some(doubt) = doubt.filter(|_| !is_chosen_here(ours, copy, partition)) {
-                    warnings.push(describe(&theirs.group, &copy.topic.name, partition, &doubt));
+                // An operator or a worker has set the group's progress on the copy.
+                let is_chosen_here = matches!(
+                    ours.and_then(|it| it.origin),
+                    Some(QueueOrigin::Own(at_ms)) if at_ms >= copy.state.since_ms
+                );
+                if let Some(doubt) = doubt.filter(|_| !is_chosen_here) {
+                    findings.push(describe(&theirs.group, &copy.topic.name, partition, &doubt));
                 }
             }
         }
     }
     let named_max = if is_final { NAMED_MAX } else { NAMED_IN_STATUS_MAX };
-    if warnings.len() > named_max {
-        let more = warnings.len() - named_max;
-        warnings.truncate(named_max);
-        warnings.push(format!("share groups may repeat jobs in {more} more partitions"));
+    if findings.len() > named_max {
+        let more = findings.len() - named_max;
+        findings.truncate(named_max);
+        let text = format!("share groups may repeat jobs in {more} more partitions");
+        findings.push(Kind::RepeatedJobs.of_mirror(text));
     }
-    round.findings.warnings.extend(warnings);
+    round.findings.extend(findings);
 }
 
-/// Whether an operator or a worker has set the group's progress on the copy.
-fn is_chosen_here(ours: Option<&GroupQueues>, copy: &Copied<'_>, partition: u32) -> bool {
-    let topics = ours.iter().flat_map(|it| &it.topics).filter(|(id, _)| *id == copy.topic.id);
-    topics.flat_map(|(_, summaries)| summaries).any(|it| {
-        it.partition == partition
-            && matches!(it.origin, Some(QueueOrigin::Own(at_ms)) if at_ms >= copy.state.since_ms)
-    })
-}
-
-fn describe(group: &str, topic: &str, partition: u32, Doubt { jobs, finished }: &Doubt) -> String {
+fn describe(group: &str, topic: &str, partition: u32, Doubt { jobs, finished }: &Doubt) -> Finding {
     let (start, count) = (jobs.start, jobs.end - jobs.start);
     let known = match finished {
         Some(finished) => format!(
@@ -77,9 +83,10 @@ fn describe(group: &str, topic: &str, partition: u32, Doubt { jobs, finished }: 
         ),
         None => "Kafka does not tell how many of them it would deliver".to_owned(),
     };
-    format!(
-        "{topic}/{partition}: up to {count} jobs of share group {} run here, from offset {start}; {known}; \
-         `tidemark group seek GROUP {topic} --partition {partition} --to OFFSET` chooses another start",
+    let text = format!(
+        "up to {count} jobs of share group {} run here, from offset {start}; {known}; finish them on Kafka, \
+         or choose the start here with `tidemark group seek GROUP {topic} --partition {partition} --to OFFSET`",
         quote(group)
-    )
+    );
+    Kind::RepeatedJobs.of_partition(topic, partition, text)
 }

@@ -133,6 +133,34 @@ impl SourceQueues {
         Ok(())
     }
 
+    /// Keeps the copied progress in the partitions for which Kafka has told no start offset, as it does while
+    /// it cannot reach its share coordinator. `copies` maps the source's topic ids to this cluster's.
+    pub(super) fn keep_copied(
+        &mut self,
+        here: &[GroupQueues],
+        copies: impl Fn(TopicId) -> Option<TopicId>,
+    ) {
+        for theirs in &mut self.groups {
+            let Some(states) = self.states.get(&theirs.group) else { continue };
+            let ours = group_in(here, &theirs.group);
+            for (source_id, summaries) in &mut theirs.topics {
+                let Some(copy) = copies(*source_id) else { continue };
+                let mut listed: BTreeMap<_, _> =
+                    summaries.iter().map(|it| (it.partition, *it)).collect();
+                for kept in progress_in(ours, copy) {
+                    let id = TopicPartition { topic_id: *source_id, partition: kept.partition };
+                    let state = states.get(&id).copied().unwrap_or_default();
+                    if state.start.is_none() {
+                        let summary = listed.entry(kept.partition).or_default();
+                        summary.partition = kept.partition;
+                        summary.frontier = Some(state.or_copied(kept.frontier).frontier(0));
+                    }
+                }
+                *summaries = listed.into_values().collect();
+            }
+        }
+    }
+
     /// Whether a group that is not listed could have progress: Kafka leaves out those that the user may
     /// not describe.
     pub(super) async fn may_hide(
@@ -149,6 +177,19 @@ impl SourceQueues {
         };
         Ok(answers.iter().any(|(_, it)| *it == Err(code::GROUP_AUTHORIZATION_FAILED)))
     }
+}
+
+/// `groups` are in the order of their names.
+pub(super) fn group_in<'a>(groups: &'a [GroupQueues], name: &str) -> Option<&'a GroupQueues> {
+    groups.binary_search_by_key(&name, |it| &it.group).ok().map(|at| &groups[at])
+}
+
+pub(super) fn progress_in(
+    group: Option<&GroupQueues>,
+    topic: TopicId,
+) -> impl Iterator<Item = &QueueSummary> {
+    let topics = group.into_iter().flat_map(|it| &it.topics);
+    topics.filter(move |(id, _)| *id == topic).flat_map(|(_, summaries)| summaries)
 }
 
 /// Ends that the source's partitions have had, because their copies have reached them.
@@ -188,5 +229,34 @@ pub(super) async fn read_pages(
         if !has_more || pages.len() >= PAGES_MAX {
             return Ok(read);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SOURCE: TopicId = TopicId([1; 16]);
+    const COPY: TopicId = TopicId([2; 16]);
+
+    /// What the mirror makes of Kafka's start offsets, given a copy that has reached 99 in partition 1.
+    fn frontier_after(starts: &[(u32, Option<Offset>)]) -> Option<Offset> {
+        let read = |topic, starts: &[(u32, Option<Offset>)]| {
+            let states =
+                starts.iter().map(|&(index, start)| (index, ShareState { start, lag: None }));
+            let (mut queues, states) = (SourceQueues::default(), vec![(topic, states.collect())]);
+            queues.add("workers".to_owned(), Ok(states), false, &BTreeMap::new()).unwrap();
+            queues
+        };
+        let (mut theirs, ours) = (read(SOURCE, starts), read(COPY, &[(1, Some(99))]));
+        theirs.keep_copied(&ours.groups, |id| (id == SOURCE).then_some(COPY));
+        progress_in(theirs.groups.first(), SOURCE).find(|it| it.partition == 1)?.frontier
+    }
+
+    #[test]
+    fn only_a_start_offset_that_kafka_tells_moves_copied_progress() {
+        assert_eq!(frontier_after(&[(1, None)]), Some(99));
+        assert_eq!(frontier_after(&[(0, Some(5))]), Some(99));
+        assert_eq!(frontier_after(&[(1, Some(7))]), Some(7));
     }
 }

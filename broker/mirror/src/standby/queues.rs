@@ -9,7 +9,10 @@ use std::{
 
 use tidemark_controller::{Image, MirroredTopic, Topic, names::quote};
 use tidemark_coordinator::groups::SavedQueue;
-use tidemark_mirror_core::kafka::{EpochEnds, Limit};
+use tidemark_mirror_core::{
+    kafka::{EpochEnds, Limit},
+    verdict::Kind,
+};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TimestampMs, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
@@ -46,6 +49,12 @@ pub(super) struct Memory {
     source: SourceQueues,
     /// Whether the last round found no share group in either cluster.
     is_unused: bool,
+}
+
+impl Memory {
+    pub(super) fn into_source(self) -> Vec<GroupQueues> {
+        self.source.groups
+    }
 }
 
 /// A copied topic.
@@ -98,12 +107,11 @@ fn redriven(group: Option<&GroupQueues>, topic_id: TopicId, summary: &QueueSumma
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     memory.source.update(round).await?;
     report_hidden(round, &memory.source);
-    let source = &memory.source;
-    if round.mode == Mode::Check || source.groups.is_empty() && memory.is_unused {
+    if round.mode == Mode::Check || memory.source.groups.is_empty() && memory.is_unused {
         return Ok(());
     }
     let here = queue_store::export_all(round.mirrors).await?;
-    memory.is_unused = source.groups.is_empty() && here.is_empty();
+    memory.is_unused = memory.source.groups.is_empty() && here.is_empty();
     let (image, cluster) = (round.mirrors.node.image(), Arc::clone(&round.client.cluster));
     let mut copies = BTreeMap::new();
     for (topic, state) in image.topics_of_mirror(round.name) {
@@ -113,6 +121,8 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
                 .map(|id| (id, Copied { topic, state })),
         );
     }
+    memory.source.keep_copied(&here, |id| Some(copies.get(&id)?.topic.id));
+    let source = &memory.source;
     let mut groups = BTreeMap::<&str, (Option<&GroupQueues>, Option<&GroupQueues>)>::new();
     for it in &source.groups {
         groups.entry(&it.group).or_default().0 = Some(it);
@@ -133,8 +143,11 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
             it.has_members && it.topics.iter().any(|(id, _)| copies.contains_key(id))
         };
         active.extend(theirs.is_some_and(is_active).then(|| quote(group)));
-        if let Some(theirs) = theirs.filter(|_| round.mode == Mode::Final) {
+        if let Some(theirs) = theirs.filter(|_| round.mode.is_final()) {
             report_read_only_letters(round, &image, theirs, &copies);
+        }
+        if !round.mode.stores() {
+            continue;
         }
         for queue in &mut update.queues {
             if queue.summary.revision.is_some() {
@@ -161,16 +174,15 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
 
 /// `own` have progress here, and `active` have members at the source.
 fn report_groups(round: &mut Round<'_>, own: Vec<String>, active: Vec<String>) {
-    let warnings = &mut round.findings.warnings;
     if !own.is_empty() {
-        warnings.push(format!(
+        round.warn(format!(
             "these share groups have made progress here too, and keep it; `tidemark group delete` \
              replaces it with the source's: {}",
             some_of(own)
         ));
     }
-    if !active.is_empty() && round.mode == Mode::Final {
-        warnings.push(format!(
+    if !active.is_empty() && round.mode.is_final() {
+        round.warn(format!(
             "share group {} has members at the source; the jobs that they finish later are repeated here",
             some_of(active)
         ));
@@ -188,7 +200,7 @@ fn report_read_only_letters(
     if let Some(topic) = queues.dead_letter_topic.as_ref().filter(stays)
         && queues.topics.iter().any(|(id, _)| promoted.contains_key(id))
     {
-        round.findings.warnings.push(format!(
+        round.warn(format!(
             "the failed jobs of share group {} wait until its dead-letter topic {topic} is promoted too",
             quote(&queues.group)
         ));
@@ -200,15 +212,22 @@ fn report_hidden(round: &mut Round<'_>, source: &SourceQueues) {
         let id = round.client.cluster.topics.get(*name).and_then(|it| it.id);
         id.is_some_and(|id| source.hidden_topics.contains(&id))
     };
-    let topics = round.topics.iter().filter(is_hidden).map(|it| format!("some groups in {it}"));
-    let hidden: Vec<_> = topics.chain(source.hidden_groups.iter().map(|it| quote(it))).collect();
-    if !hidden.is_empty() {
-        round.findings.warnings.push(format!(
-            "not copying the queue progress of {}; grant the ACL `Describe` on those share groups at the \
-             source",
-            some_of(hidden)
-        ));
+    let cure = format!(
+        "grant the ACL `Describe` on those share groups at the source, or leave them out with `tidemark \
+         mirror alter {} --exclude-groups`",
+        round.name
+    );
+    // Tidemark does not name those groups, so any choice of groups may have left them out.
+    let kind = if round.config.groups.is_empty() { Kind::RightMissing } else { Kind::Caveat };
+    let text = format!("not copying the queue progress of some groups; {cure}");
+    let mut findings: Vec<_> =
+        round.topics.iter().filter(is_hidden).map(|it| kind.of_topic(it, &*text)).collect();
+    if !source.hidden_groups.is_empty() {
+        let groups = some_of(source.hidden_groups.iter().map(|it| quote(it)));
+        let text = format!("not copying the queue progress of {groups}; {cure}");
+        findings.push(Kind::RightMissing.of_mirror(text));
     }
+    round.findings.extend(findings);
 }
 
 impl Update {
@@ -359,28 +378,26 @@ async fn store(round: &mut Round<'_>, mut batch: Vec<Update>) -> Result<(), Obst
             }
             Err(failure) if failure.code != ErrorCode::StaleRequest => {
                 let (group, why) = (quote(&group), failure.message);
-                round
-                    .findings
-                    .problems
-                    .push(format!("cannot copy the progress of share group {group}: {why}"));
+                let text = format!("cannot copy the progress of share group {group}: {why}");
+                round.findings.push(Kind::GroupUncopyable.of_mirror(text));
             }
             Ok(()) | Err(_) => behind.push(quote(&group)),
         }
     }
     let is_final = round.mode == Mode::Final;
-    let findings =
-        if is_final { &mut round.findings.problems } else { &mut round.findings.warnings };
+    // Until the promotion, progress is expected to trail the source's.
+    let kind = if is_final { Kind::Behind } else { Kind::Caveat };
     if !held.is_empty() {
-        findings.push(format!(
+        round.findings.push(kind.of_mirror(format!(
             "the progress of share group {} waits for the copy of its dead letters",
             some_of(held)
-        ));
+        )));
     }
     if !behind.is_empty() && is_final {
-        findings.push(format!(
+        round.findings.push(kind.of_mirror(format!(
             "the progress of share group {} is not copied completely yet",
             some_of(behind)
-        ));
+        )));
     }
     Ok(())
 }
@@ -475,10 +492,10 @@ async fn await_records(
             return Some(progress);
         }
         if began.elapsed() >= RECORDS_TIMEOUT {
-            let warning =
-                "the copy is behind, so share groups may be ahead of their workers' output";
-            if !has_output && !round.findings.warnings.iter().any(|it| it == warning) {
-                round.findings.warnings.push(warning.to_owned());
+            if !has_output {
+                round.warn(
+                    "the copy is behind, so share groups may be ahead of their workers' output",
+                );
             }
             return Some(progress);
         }

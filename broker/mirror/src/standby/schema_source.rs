@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tidemark_coordinator::registry::Catalog;
+use tidemark_mirror_core::verdict::Kind;
 use tidemark_protocol::{
     ids::REGISTRY_TOPIC,
     messages::{
@@ -96,7 +97,7 @@ impl SchemaSource {
         if let Some(endpoint) = source.registry() {
             let remote = self.remote.get_or_insert_default();
             remote.update(endpoint, round.mode, &mut self.listing).await?;
-            round.findings.warnings.extend(remote.warning());
+            round.findings.extend(remote.warning().map(|it| Kind::Caveat.of_mirror(it)));
             return Ok(true);
         }
         let topics: Vec<&str> = round.client.cluster.topics.keys().map(|it| &**it).collect();

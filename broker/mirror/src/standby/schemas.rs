@@ -1,11 +1,12 @@
 //! Copies the source's schemas with their ids, and keeps the ids that are assigned here apart from the
 //! source's.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use tidemark_controller::{Image, mirror_facts::FactChange, names::quote};
+use tidemark_controller::{Image, mirror_facts::FactChange};
 use tidemark_coordinator::registry::{Catalog, Plan, Reach};
+use tidemark_mirror_core::verdict::{Finding, Kind};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
@@ -18,12 +19,11 @@ use tokio::time::Instant;
 
 use super::{
     Mode, Obstacle, Round, is_copying, is_in_use,
+    schema_findings::{self, Refusals, named},
     schema_source::{Definition, Listing, REGISTRY_TIMEOUT, SchemaSource, Side},
 };
-use crate::{Mirrors, client::source_of, some_of, supervisor::Findings};
+use crate::{Mirrors, client::source_of};
 
-/// The versions that the registry has refused, by the reason.
-type Refusals = BTreeMap<String, BTreeSet<String>>;
 /// Most passes of a round. Each imports at least one more level of references.
 const PASSES_MAX: usize = 256;
 
@@ -34,7 +34,7 @@ pub(super) struct Memory {
     /// The revision of the source for which ids were last reserved.
     reserved_for: Option<u64>,
     /// What was found when nothing more could be done, for these revisions and this metadata.
-    settled: Option<([Option<u64>; 3], Findings)>,
+    settled: Option<([Option<u64>; 3], Vec<Finding>)>,
 }
 
 impl Memory {
@@ -79,14 +79,14 @@ async fn reserve(
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     let read = memory.source.read(round).await;
     let revision = memory.source.listing.revision.unwrap_or(u64::MAX);
-    if round.mode != Mode::Check && round.known(memory.reserved_for) != Some(revision) {
+    if round.mode.stores() && round.known(memory.reserved_for) != Some(revision) {
         let is_first = round.known(memory.reserved_for).is_none_or(|it| it == u64::MAX);
         match reserve(round.mirrors, &memory.source.listing.catalog, is_first).await? {
-            Some(warning) => round.findings.warnings.push(warning),
+            Some(warning) => round.warn(warning),
             None => memory.reserved_for = Some(revision),
         }
     }
-    if round.mode != Mode::Check {
+    if round.mode.stores() {
         let since_ms = read.is_err().then(|| round.mirrors.node.clock.wall_ms());
         let mirror = round.name.to_owned();
         round.mirrors.store(FactChange::UnreadSchemas { mirror, since_ms }).await?;
@@ -95,13 +95,12 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         return Ok(());
     }
     let findings = Box::pin(follow(round, memory)).await?;
-    round.findings.problems.extend(findings.problems);
-    round.findings.warnings.extend(findings.warnings);
+    round.findings.extend(findings);
     Ok(())
 }
 
 /// Plans and stores, until a pass changes nothing.
-async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Findings, Obstacle> {
+async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Vec<Finding>, Obstacle> {
     let Memory { source, here, settled, .. } = memory;
     let (mut last, mut refusals) = (None, Refusals::new());
     for _ in 0..PASSES_MAX {
@@ -116,7 +115,7 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Findings, 
         let mut plan =
             here.catalog.plan(&source.listing.catalog, round.origin(), reach_in(round, &image));
         let is_done = plan.changes.is_empty() && plan.additions.is_empty();
-        if is_done || round.mode == Mode::Check || last == Some(here.revision) {
+        if is_done || !round.mode.stores() || last == Some(here.revision) {
             refusals.retain(|_, _| !is_done);
             let findings = describe(round, &image, &plan, refusals);
             *settled = (round.mode == Mode::Follow).then(|| (revisions, findings.clone()));
@@ -166,19 +165,15 @@ fn tolerate(
         InvalidSchema, InvalidSubject, RegistryChanged, RegistryForbids, SchemaReferenced,
         SchemaTooLarge,
     };
-    match outcome {
-        Err(Failure {
-            code:
-                InvalidSchema | InvalidSubject | RegistryChanged | RegistryForbids | SchemaReferenced
-                | SchemaTooLarge,
-            message,
-            ..
-        }) => {
-            refusals.entry(message).or_default().insert(what);
-            Ok(())
-        }
-        outcome => outcome,
-    }
+    let Err(failure) = outcome else { return Ok(()) };
+    let kind = match failure.code {
+        InvalidSubject | RegistryForbids | SchemaTooLarge => Kind::SchemaConflict,
+        // Either registry may have changed since the plan.
+        InvalidSchema | RegistryChanged | SchemaReferenced => Kind::Behind,
+        _ => return Err(failure),
+    };
+    refusals.entry((kind, failure.message)).or_default().insert(what);
+    Ok(())
 }
 
 async fn change(
@@ -251,62 +246,12 @@ async fn import(
     registry.store(call, deadline).await.map(drop)
 }
 
-fn named(version: &SchemaVersion) -> String {
-    format!("{} version {}", quote(&version.subject), version.version)
-}
-
-/// What concerns only other topics than those of the round is a warning.
-fn describe(round: &Round<'_>, image: &Image, plan: &Plan, refusals: Refusals) -> Findings {
-    let reach = reach_in(round, image);
-    let matters = |version: &&SchemaVersion| {
-        let exists =
-            |it: &&str| image.topic(it).is_some() || round.client.cluster.topics.contains_key(*it);
-        subject::topic_of(&version.subject)
-            .filter(exists)
-            .is_none_or(|it| round.topics.contains(it))
+/// What is known of the subjects that the plan names.
+fn describe(round: &Round<'_>, image: &Image, plan: &Plan, refusals: Refusals) -> Vec<Finding> {
+    let exists =
+        |it: &&str| image.topic(it).is_some() || round.client.cluster.topics.contains_key(*it);
+    let matters = |subject: &str| {
+        subject::topic_of(subject).filter(exists).is_none_or(|it| round.topics.contains(it))
     };
-    let mut findings = Findings::default();
-    let Findings { problems, warnings, .. } = &mut findings;
-    let (serious, other): (Vec<_>, Vec<_>) = plan.id_conflicts.iter().partition(matters);
-    for (versions, findings) in [(serious, &mut *problems), (other, &mut *warnings)] {
-        let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));
-        findings.extend((!versions.is_empty()).then(|| format!(
-            "these schema ids of the source belong to other schemas here, so records would be decoded \
-             wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME`",
-            some_of(versions.iter().map(with_id))
-        )));
-    }
-    let is_serious = |it: &&SchemaVersion| matters(it) && reach(&it.subject) != Reach::Additions;
-    let (serious, other): (Vec<_>, Vec<_>) = plan.version_conflicts.iter().partition(is_serious);
-    let cure = "; register this cluster's under another subject if records use them, and delete them \
-                with `tidemark schema delete --version N`, then with `--permanent`";
-    for (versions, findings, cure) in [(serious, &mut *problems, cure), (other, &mut *warnings, "")]
-    {
-        findings.extend((!versions.is_empty()).then(|| {
-            format!(
-                "these versions are other schemas here than at the source: {}{cure}",
-                some_of(versions.into_iter().map(named))
-            )
-        }));
-    }
-    let refusals = refusals.into_iter().take(3);
-    problems.extend(refusals.map(|(why, what)| format!("cannot copy {}: {why}", some_of(what))));
-    if !plan.own_versions.is_empty() {
-        warnings.push(format!(
-            "the source lacks these schemas, which stay; delete those that it has deleted: {}",
-            some_of(plan.own_versions.iter().map(named))
-        ));
-    }
-    if !plan.own_settings.is_empty() {
-        let scope = |it: &String| if it.is_empty() { "the registry".to_owned() } else { quote(it) };
-        warnings.push(format!(
-            "these keep other compatibility settings than the source has, because they are used here: {}",
-            some_of(plan.own_settings.iter().map(scope))
-        ));
-    }
-    warnings.extend(plan.threatened_id.map(|id| format!(
-        "schema id {id} is taken here, and the source may assign it next or has deleted another \
-             schema with it; its records with that id would be decoded wrongly"
-    )));
-    findings
+    schema_findings::describe(plan, refusals, matters, reach_in(round, image))
 }

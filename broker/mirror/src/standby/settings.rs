@@ -5,11 +5,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidemark_controller::{ChangeGroupSettings, Image, Submission, names::quote};
 use tidemark_coordinator::limits::GROUP_NAME_BYTES_MAX;
 use tidemark_mirror_core::{
-    kafka::{Config, GroupConfigs, ListConfiguredGroups, Refusable, code},
+    kafka::{Config, GroupConfigs, ListConfiguredGroups, ListGroups, Refusable, code},
     rights::Right,
+    verdict::Kind,
 };
 use tidemark_node::{coordinators::group_settings::find, inventory::State};
-use tidemark_protocol::messages::{StateRequest, StateResponse, TopicSettings, state_digest};
+use tidemark_protocol::{
+    messages::{StateRequest, StateResponse, TopicSettings, state_digest},
+    queue::SHARE,
+};
 use tokio::time::Instant;
 
 use super::{
@@ -30,19 +34,19 @@ pub(super) struct Memory {
     groups: BTreeMap<String, TopicSettings>,
     /// Why further groups may have settings.
     hidden: Option<String>,
+    /// The mirror's share groups whose settings the source's user may not read.
+    denied_queues: BTreeSet<String>,
     /// The names of Kafka's settings that do not exist here, or not with their values.
     unsupported: BTreeSet<String>,
 }
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     memory.read(round).await?;
-    let (image, origin) = (round.mirrors.node.image(), format!("{:x} ", round.origin()));
+    let (image, origin) = (round.mirrors.node.image(), origin(round));
     let none = TopicSettings::new();
-    let is_copy =
-        |given: &TopicSettings| given.get(COPIED).is_some_and(|it| it.starts_with(&origin));
     let may_remove = memory.hidden.is_none() && !image.is_partly_promoted(round.name);
     let gone = image.configured_groups().filter(|(group, given)| {
-        may_remove && is_copy(given) && !memory.groups.contains_key(*group)
+        may_remove && is_copy(given, &origin) && !memory.groups.contains_key(*group)
     });
     let gone = gone.map(|(group, _)| (group, &none));
     let wanted = memory.groups.iter().map(|(group, theirs)| (&**group, theirs)).chain(gone);
@@ -55,7 +59,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         }
     }
     changes.retain(|it| !it.is_in(&image) && (1..=GROUP_NAME_BYTES_MAX).contains(&it.group.len()));
-    if !changes.is_empty() && round.mode != Mode::Check && is_in_use(&image) {
+    if !changes.is_empty() && round.mode.stores() && is_in_use(&image) {
         // The workers of such a group run here, whatever becomes of the group at the source.
         for one in queue_store::export_all(round.mirrors).await? {
             if one.topics.iter().any(|(id, _)| image.mirrored(*id).is_none()) {
@@ -67,7 +71,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         }
     }
     report(round, memory, kept);
-    if round.mode == Mode::Check || changes.is_empty() {
+    if !round.mode.stores() || changes.is_empty() {
         return Ok(());
     }
     round.confirm(memory).await?;
@@ -79,6 +83,15 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
         node.control.submit_until(&submission, images, is_done, CONTROLLER_TIMEOUT).await?;
     }
     Ok(())
+}
+
+/// The beginning of the [`COPIED`] entries of this source.
+fn origin(round: &Round<'_>) -> String {
+    format!("{:x} ", round.origin())
+}
+
+fn is_copy(given: &TopicSettings, origin: &str) -> bool {
+    given.get(COPIED).is_some_and(|it| it.starts_with(origin))
 }
 
 fn visible(given: &TopicSettings) -> TopicSettings {
@@ -113,9 +126,8 @@ fn change(
 }
 
 fn report(round: &mut Round<'_>, memory: &Memory, kept: BTreeSet<String>) {
-    let warnings = &mut round.findings.warnings;
     if !kept.is_empty() {
-        warnings.push(format!(
+        round.warn(format!(
             "these groups keep other settings than the source has, because they were configured or are \
              used here: {}",
             some_of(kept)
@@ -123,14 +135,19 @@ fn report(round: &mut Round<'_>, memory: &Memory, kept: BTreeSet<String>) {
     }
     if !memory.unsupported.is_empty() {
         let names = some_of(&memory.unsupported);
-        warnings.push(format!("these group settings, or their values, do not exist here: {names}"));
+        round.warn(format!("these group settings, or their values, do not exist here: {names}"));
     }
-    warnings.extend(memory.hidden.iter().map(|why| {
-        format!(
-            "not copying all group settings, so share groups may lack their key order or delays: {why}; \
-             grant that ACL at the source"
-        )
-    }));
+    if !memory.denied_queues.is_empty() {
+        round.findings.push(Kind::RightMissing.of_mirror(format!(
+            "not copying the settings of share group {}, such as key order and delays; grant the ACL \
+             `DescribeConfigs` on it at the source, or leave it out with `tidemark mirror alter {} \
+             --exclude-groups`",
+            some_of(memory.denied_queues.iter().map(|group| quote(group))),
+            round.name
+        )));
+    } else if let Some(why) = &memory.hidden {
+        round.warn(format!("not copying all group settings: {why}; grant that ACL at the source"));
+    }
 }
 
 impl Definition for Memory {
@@ -145,6 +162,11 @@ impl Definition for Memory {
                 });
                 let (revision, groups) = (Some(revision), groups.into_iter().collect());
                 *self = Self { revision, groups, hidden, ..Self::default() };
+                if self.hidden.is_some() {
+                    // The response does not name the hidden groups, which may be none of the mirror's.
+                    let queues = share_groups(round).await?;
+                    self.denied_queues = describe(round, &queues, &queues).await?.denied_queues;
+                }
             }
             Some(StateResponse::Unchanged) => {}
             Some(_) => return Err(unexpected()),
@@ -163,24 +185,56 @@ impl Definition for Memory {
     }
 }
 
+/// The source's share groups that the mirror copies.
+async fn share_groups(round: &mut Round<'_>) -> Result<BTreeSet<String>, Obstacle> {
+    let mut names = BTreeSet::new();
+    for broker in round.client.brokers() {
+        let listed = round.client.call(broker, ListGroups).await?.into_iter();
+        names.extend(listed.filter(|it| it.protocol_type == SHARE).map(|it| it.name));
+    }
+    names.retain(|group| round.config.groups.includes(group));
+    Ok(names)
+}
+
+/// Kafka lists only the groups with settings of their own. Other share groups have those of its brokers.
 async fn read_kafka(round: &mut Round<'_>) -> Result<Memory, Obstacle> {
-    let mut memory = Memory { kafka_read_at: Some(Instant::now()), ..Memory::default() };
-    let listed = round.client.call_optional(Refusable::new(ListConfiguredGroups)).await?;
-    let mut groups = match listed {
-        Some(Ok(groups)) => groups,
-        Some(Err(code)) => {
-            round.client.missing_rights.add(Right::DescribeClusterConfigs, "");
-            let error = error_name(code);
-            memory.hidden = Some(format!("{error}, for lack of `DescribeConfigs` on the cluster"));
-            Vec::new()
-        }
+    let kafka_read_at = Some(Instant::now());
+    let Some(listed) = round.client.call_optional(Refusable::new(ListConfiguredGroups)).await?
+    else {
         // Before 4.1, Kafka has no share groups for production.
-        None => Vec::new(),
+        return Ok(Memory { kafka_read_at, ..Memory::default() });
     };
+    let unlisted = listed.as_ref().err().map(|code| {
+        round.client.missing_rights.add(Right::DescribeClusterConfigs, "");
+        format!("{}, for lack of `DescribeConfigs` on the cluster", error_name(*code))
+    });
+    let (image, queues) = (round.mirrors.node.image(), share_groups(round).await?);
+    // A share group is not listed while its coordinator is down, and must keep its settings then.
+    let copied = image.configured_groups().filter(|(_, given)| is_copy(given, &origin(round)));
+    let mut groups: BTreeSet<_> = copied.map(|(group, _)| group.to_owned()).collect();
+    groups.extend(listed.into_iter().flatten().chain(queues.iter().cloned()));
     groups.retain(|group| round.config.groups.includes(group));
-    let mut denied = Vec::new();
-    for some in groups.chunks(DESCRIBED_MAX) {
+    let memory = describe(round, &groups, &queues).await?;
+    Ok(Memory { kafka_read_at, hidden: memory.hidden.or(unlisted), ..memory })
+}
+
+/// Reads the settings of these groups in Kafka's protocol. `queues` are the share groups among them.
+async fn describe(
+    round: &mut Round<'_>,
+    groups: &BTreeSet<String>,
+    queues: &BTreeSet<String>,
+) -> Result<Memory, Obstacle> {
+    let (mut memory, mut denied) = (Memory::default(), Vec::new());
+    for some in Vec::from_iter(groups.iter().cloned()).chunks(DESCRIBED_MAX) {
         for (group, configs) in round.client.call_any(GroupConfigs::new(some)).await? {
+            if let Err(code) = configs
+                && queues.contains(&group)
+            {
+                if code != code::GROUP_AUTHORIZATION_FAILED {
+                    return Err(format!("{} for group {}", error_name(code), quote(&group)).into());
+                }
+                memory.denied_queues.insert(group.clone());
+            }
             let configs = configs.unwrap_or_else(|code| {
                 if code == code::GROUP_AUTHORIZATION_FAILED {
                     round.client.missing_rights.add(Right::DescribeGroupConfigs, &group);

@@ -45,7 +45,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     let (node, image) = (&round.mirrors.node, round.mirrors.node.image());
     let is_copied = image.would_copy_defaults(round.name, round.config);
     let ours = image.topic_defaults().set_in(DefaultSource::Mirror);
-    if is_copied && round.mode != Mode::Check && *ours != theirs {
+    if is_copied && round.mode.stores() && *ours != theirs {
         round.confirm(memory).await?;
         let change =
             ChangeTopicDefaults::Copy { mirror: round.name.to_owned(), defaults: theirs.clone() };
@@ -65,7 +65,7 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     let missing = theirs.iter().filter(differs).map(|(name, it)| format!(" --set {name}={it}"));
     let missing: String = missing.collect();
     if !missing.is_empty() {
-        round.findings.warnings.push(format!(
+        round.warn(format!(
             "copies keep their settings, but new topics here get other defaults than at the source; \
              `tidemark cluster defaults{missing}` sets the source's"
         ));

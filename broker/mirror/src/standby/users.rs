@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::{ChangeMirror, Image, access::CHANGES_MAX, names::quote};
-use tidemark_mirror_core::kafka::{ListUsers, ReadState, Refusable};
+use tidemark_mirror_core::{
+    kafka::{ListUsers, ReadState, Refusable},
+    verdict::Kind,
+};
 use tidemark_node::inventory::State;
 use tidemark_protocol::messages::{Mechanism, StateRequest, StateResponse, Verifier};
 
-use super::{Definition, Mode, Obstacle, Round, unexpected};
+use super::{Definition, Mode, Obstacle, Round, offers_users, unexpected};
 use crate::{inventory, some_of, source::Source};
 
 #[derive(Debug, Default)]
@@ -18,6 +21,7 @@ pub(super) struct Memory {
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     if !inventory::is_copied(State::Users, round.config) {
+        report_uncompared(round, "the mirror does not copy access");
         return Ok(());
     }
     match memory.read(round).await {
@@ -45,13 +49,13 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     }
     report_own(round, &image, |user| memory.users.contains_key(user));
     if !kept.is_empty() {
-        round.findings.add_local_access(format!(
+        round.findings.push(Kind::LocalAccess.of_mirror(format!(
             "these users differ from the source's, and stay as they are, because they were created or \
              changed here or a topic is promoted; delete one here to get the source's: {}",
             some_of(kept)
-        ));
+        )));
     }
-    if round.mode != Mode::Check && !changes.is_empty() {
+    if round.mode.stores() && !changes.is_empty() {
         round.confirm(memory).await?;
         for some in changes.chunks(CHANGES_MAX / Mechanism::ALL.len()) {
             let change =
@@ -96,24 +100,23 @@ fn report_own(round: &mut Round<'_>, image: &Image, is_at_source: impl Fn(&str) 
     let own: Vec<_> =
         own.filter(|it| !is_at_source(it) && !copied.contains(it)).map(quote).collect();
     if !own.is_empty() {
-        round.findings.add_local_access(format!(
+        round.findings.push(Kind::LocalAccess.of_mirror(format!(
             "the source lacks these users, which stay; delete those that it has deleted: {}",
             some_of(own)
-        ));
+        )));
     }
 }
 
-/// Names the users whose passwords the source may have changed. Only a promotion reports that, because
+/// Names the users whose passwords the source may have changed. Only an adoption reports that, because
 /// in a migration all passwords are set here.
 fn report_uncompared(round: &mut Round<'_>, why: &str) {
     let image = round.mirrors.node.image();
     let users: Vec<_> = image.access().users.keys().map(|user| quote(user)).collect();
-    if !users.is_empty() {
-        round.findings.local_access.push(format!(
-            "the passwords of these users stay, and cannot be compared with the source's ({why}); \
-             repeat here any change that was made there: {}",
+    if round.is_adopted && !users.is_empty() {
+        round.findings.push(Kind::LocalAccess.of_mirror(format!(
+            "these users stay, and their passwords cannot be compared with the source's ({why}): {}",
             some_of(users)
-        ));
+        )));
     }
 }
 
@@ -135,7 +138,8 @@ async fn report_missing(round: &mut Round<'_>, why: &str) -> Result<(), Obstacle
         report_own(round, &image, |user| listed.contains(user));
     }
     users.retain(|user| !image.access().users.contains_key(user));
-    if users.is_empty() {
+    // A source that cannot offer any has them named together with the principals of its ACLs.
+    if users.is_empty() || !offers_users(round.client).await? {
         return Ok(());
     }
     let users = some_of(users.iter().map(|user| quote(user)));

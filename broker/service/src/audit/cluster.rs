@@ -193,22 +193,24 @@ where
 {
     let (image, name) = (broker.image(), &request.name);
     let before = image.mirror(name).map(|mirror| &mirror.config);
-    let (mut has_credentials, mut is_fail_back) = (false, false);
+    let (mut has_credentials, mut adoption) = (false, None);
     let patterns =
         |topics: &[String]| if topics.is_empty() { "*".to_owned() } else { list(topics) };
     let mut attempt = match &request.action {
         MirrorAction::Start { config, adopt } => {
             has_credentials = config.source.contains('@');
+            adoption = adopt.then_some("adopt");
             let attempt = configure(broker.audit(Action::MirrorStart, name), before, Some(config));
             attempt.with("adopt", NONE, Some(adopt))
         }
-        MirrorAction::FailBack { config, dry_run: false } => {
+        MirrorAction::FailBack { config, dry_run: false, .. } => {
             has_credentials = config.source.contains('@');
             // A fail-back may turn it on, and never off.
             let mut config = config.clone();
             config.copies_access |= before.is_some_and(|it| it.copies_access);
-            is_fail_back = true;
-            fail_back(broker.audit(Action::MirrorStart, name), before, &config)
+            adoption = Some("fail_back");
+            let attempt = configure(broker.audit(Action::MirrorStart, name), before, Some(&config));
+            attempt.with("fail_back", NONE, Some(true))
         }
         MirrorAction::Promote { topics, force }
         | MirrorAction::PromoteWith(PromotionOptions { topics, force, dry_run: false, .. }) => {
@@ -224,20 +226,27 @@ where
         }
         _ => return serve(broker.clone(), request).await,
     };
-    let mirror = name.clone();
+    let (mirror, is_promotion) = (name.clone(), request.action.promotion().is_some());
     let is_deletion =
         matches!(request.action, MirrorAction::Delete | MirrorAction::DeleteWithAccess);
     let outcome = Box::pin(serve(attempt.broker(), request)).await;
     let mut failure = match &outcome {
         Ok(response) if response.blockers.is_empty() => {
-            if let Some(stored) = broker.image().mirror(&mirror).filter(|_| is_fail_back) {
+            // An adoption inherits options from the source.
+            if let Some((stored, field)) = broker.image().mirror(&mirror).zip(adoption) {
                 attempt.clear();
-                attempt = fail_back(attempt, before, &stored.config);
+                attempt = configure(attempt, before, Some(&stored.config));
+                attempt.note(field, NONE, Some(true));
             }
             if !response.topics.is_empty() {
                 let topics = list(response.topics.iter().map(|topic| &topic.name));
                 attempt.note("matched_topics", NONE, Some(topics));
             }
+            None
+        }
+        // The client repeats it several times a second until the source is quiet.
+        Ok(response) if is_promotion && !response.needs_operator => {
+            attempt.discard();
             None
         }
         Ok(response) => Some(Failure::new(ErrorCode::InvalidRequest, response.blockers.join("; "))),
@@ -248,18 +257,18 @@ where
     }
     attempt.end(failure.as_ref());
     if is_deletion {
-        let after = broker.image();
-        let topics = image.topics_of_mirror(&mirror).map(|(topic, _)| topic);
-        for topic in topics.filter(|topic| after.topic_by_id(topic.id).is_none()) {
-            let attempt = broker.audit(Action::TopicDelete, &topic.name);
-            attempt.with("id", Some(topic.id), NONE).with("mirror", Some(&mirror), NONE).end(None);
-        }
+        deleted_copies(broker, &image, &mirror);
     }
     outcome
 }
 
-fn fail_back(attempt: Attempt, old: Option<&MirrorConfig>, new: &MirrorConfig) -> Attempt {
-    configure(attempt, old, Some(new)).with("fail_back", NONE, Some(true))
+/// Audits the deletion of the copies that a mirror had in `before`.
+fn deleted_copies(broker: &Guarded, before: &Image, mirror: &str) {
+    let (after, topics) = (broker.image(), before.topics_of_mirror(mirror));
+    for (topic, _) in topics.filter(|(topic, _)| after.topic_by_id(topic.id).is_none()) {
+        let attempt = broker.audit(Action::TopicDelete, &topic.name);
+        attempt.with("id", Some(topic.id), NONE).with("mirror", Some(mirror), NONE).end(None);
+    }
 }
 
 fn configure(

@@ -3,10 +3,12 @@
 mod accept;
 mod alter;
 mod fail_back;
+mod older;
 mod promote;
 mod remove;
 mod start;
 mod status;
+mod verdict;
 mod verify;
 
 use std::time::Duration;
@@ -120,11 +122,4 @@ fn list(page: &mut Page, label: &str, findings: &[String], tone: Tone) {
     for finding in findings {
         page.line(&format!("{label}: {finding}"), tone);
     }
-}
-
-/// Lists the notes, and then the other warnings, which may need an action.
-fn list_warnings(page: &mut Page, warnings: &[String], notes: &[String]) {
-    list(page, "note", notes, Tone::Plain);
-    let others: Vec<_> = warnings.iter().filter(|it| !notes.contains(it)).cloned().collect();
-    list(page, "warning", &others, Tone::Plain);
 }

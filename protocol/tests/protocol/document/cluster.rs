@@ -371,7 +371,8 @@ fn mirrors(all: &mut Vec<Sample>) {
     changed.topics.push(MirrorTopic::default());
     described.mirrors.push(MirrorStatus::default());
     let action = MirrorAction::Start { config: MirrorConfig::default(), adopt: false };
-    api(all, &ChangeMirrorRequest::new(name(), action, 30_000), changed);
+    api(all, &ChangeMirrorRequest::new(name(), action, &[], 30_000), changed);
+    part(all, &OlderRecords::default());
     api(all, &DescribeMirrorsRequest::new(30_000), described);
     api(all, &VerifyMirrorRequest::new(partition, 42, 30_000), VerifyMirrorResponse::default());
     part(all, &MirrorConfig::default());

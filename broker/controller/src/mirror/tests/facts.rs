@@ -110,7 +110,7 @@ fn a_copy_that_is_replaced_keeps_its_own_settings() {
 fn an_adopted_topic_gets_its_retention_back_unless_it_has_caught_up() {
     for has_caught_up in [false, true] {
         let mut standby = Standby::new(&[]);
-        standby.promote(Some("orders"), true);
+        standby.promote(Some("orders"), &[]);
         let given = Some([("retention_ms".to_owned(), Some("unlimited".to_owned()))].into());
         let (name, set, unset) = ("orders".to_owned(), TopicSettings::new(), Vec::new());
         standby.run(&Command::AlterTopic(AlterTopic {
@@ -128,7 +128,7 @@ fn an_adopted_topic_gets_its_retention_back_unless_it_has_caught_up() {
             standby
                 .change(&ChangeMirror::Complete { topics: vec![(standby.orders().topic_id, 1)] });
         }
-        standby.promote(None, true);
+        standby.promote(None, &[]);
         assert_eq!(retention(&standby).is_none(), has_caught_up);
         assert_eq!(standby.image.mirrors.facts.all(), vec![]);
     }

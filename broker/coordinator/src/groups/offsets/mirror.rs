@@ -3,8 +3,10 @@
 //! They are stored at position 0, before every commit of this log. That tells them from the group's
 //! own commits for good, and lets a pending transactional commit win.
 
+use std::collections::BTreeMap;
+
 use tidemark_protocol::{
-    ErrorCode, Failure, TimestampMs, TopicId, TopicPartition, messages::OffsetToCommit,
+    ErrorCode, Failure, Offset, TimestampMs, TopicId, TopicPartition, messages::OffsetToCommit,
 };
 
 use super::OffsetManager;
@@ -49,6 +51,21 @@ impl State {
         let all = groups.flat_map(move |(name, group)| {
             group.offsets.iter().filter_map(move |(id, committed)| {
                 (!is_own(&committed.value, since_ms(id.topic_id)?)).then_some((name, *id))
+            })
+        });
+        all.filter(move |one| after < Some(*one))
+    }
+
+    /// The groups and partitions with an offset below the partition's bound, in order and beyond `after`.
+    pub fn offsets_below<'a>(
+        &'a self,
+        bounds: &'a BTreeMap<TopicPartition, Offset>,
+        after: Option<(&'a str, TopicPartition)>,
+    ) -> impl Iterator<Item = (&'a str, TopicPartition)> {
+        let groups = self.groups().filter(move |(name, _)| after.is_none_or(|it| it.0 <= *name));
+        let all = groups.flat_map(move |(name, group)| {
+            group.offsets.iter().filter_map(move |(id, committed)| {
+                (committed.value.offset < *bounds.get(id)?).then_some((name, *id))
             })
         });
         all.filter(move |one| after < Some(*one))

@@ -98,3 +98,12 @@ fn a_command_quotes_the_names_of_the_source() {
     assert!(commands[0].ends_with(r"'User:mirror' --operation Describe --group='a'\''; reboot #'"));
     assert!(commands[1].ends_with("--operation Describe --cluster"), "{commands:?}");
 }
+
+#[test]
+fn a_response_without_a_start_offset_never_lowers_copied_progress() {
+    let silent = ShareState::default().or_copied(Some(99));
+    assert_eq!(silent.frontier(105), 99);
+    assert_eq!(silent.doubt(0..105).map(|it| (it.jobs, it.finished)), Some((99..105, None)));
+    let rewound = ShareState { start: Some(7), lag: Some(98) };
+    assert_eq!(rewound.or_copied(Some(99)).frontier(105), 7);
+}

@@ -2,10 +2,12 @@
 
 #![expect(clippy::unwrap_used, reason = "a panic is how a test fails")]
 
+mod adoption;
 mod copy;
 mod decisions;
 mod formats;
 mod session;
+mod verdict;
 mod wire;
 
 use bytes::Bytes;

@@ -56,7 +56,7 @@ pub(super) async fn run(
     admin: &Admin,
     AcceptArgs { name, topics }: AcceptArgs,
 ) -> Result<Exit, CliError> {
-    let response = admin.change_mirror(&name, MirrorAction::Accept { topics }).await;
+    let response = admin.change_mirror(&name, MirrorAction::Accept { topics }, &[]).await;
     session
         .output
         .print(&Accepted { mirror: name, accepted: response.map_err(explain)?.warnings })?;

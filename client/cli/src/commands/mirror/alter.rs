@@ -2,9 +2,9 @@
 
 use clap::{ArgGroup, Args, ValueEnum};
 use tidemark_client::Admin;
-use tidemark_protocol::messages::MirrorConfig;
+use tidemark_protocol::messages::{MirrorAction, MirrorConfig, MirrorWaiver};
 
-use super::{find, start::submit};
+use super::{find, start::Checked};
 use crate::{
     exit::{CliError, Exit},
     format::quantity,
@@ -99,5 +99,8 @@ pub(super) async fn run(
     let mirror = find(admin, &args.name).await?;
     let mut config = mirror.config;
     args.apply(&mut config);
-    submit(session, admin, mirror.name, config, false, true).await
+    let action = MirrorAction::Start { config, adopt: false };
+    let checked =
+        Checked::ask(admin, &mirror.name, action, &[MirrorWaiver::DroppedOptions]).await?;
+    checked.print(session)
 }

@@ -13,13 +13,17 @@ use std::{
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::messages::{MirrorAction, MirrorStatus, MirrorTopic, PromotionOptions};
+use tidemark_protocol::messages::{
+    MirrorAction, MirrorStatus, MirrorTopic, MirrorWaiver, OlderRecords, PromotionOptions,
+};
 
 use self::replace::Replaced;
 use super::{
-    choose, explain, find, list, list_warnings, look_up,
-    promote::{self, Promotion},
+    explain, find, list, look_up,
+    older::{self, Saved},
+    promote::{AccessChoices, Promotion, promote},
     start::Mirror,
+    verdict::Verdict,
 };
 use crate::{
     confirm::{Consent, Question},
@@ -42,14 +46,17 @@ const CAUGHT_UP_MS: u64 = 5_000;
 /// Return to the old primary after its standby was promoted
 ///
 /// Run it on the old primary, with the promoted cluster as the source. The topics become read-only here,
-/// get what they lack, and are promoted once the applications have stopped at the source. They keep
-/// their own settings. ACLs, quotas and users are copied if the standby's mirror copied them.
+/// get what they lack, and are promoted once the applications have stopped at the source. They take
+/// the source's settings, including its retention, and keep those that a mirror does not copy. ACLs, quotas and users are copied if the standby's mirror copied them.
 ///
 /// A topic with records that the source never got has diverged. With --export-dir, those records are
 /// saved there, and the topic is copied again as by `tidemark mirror resync`. Of a compacted topic, or a
 /// partition whose diverged part has transactions, all records are saved, so check before you replay them.
 ///
-/// It exits with 4 if a step is blocked. Run the same command to resume.
+/// --export-dir also saves the older records that the source has deleted and the retention here keeps.
+///
+/// It exits with 4 if a step is blocked. Run the same command to resume. --dry-run lists what would be
+/// deleted, and the settings that would change.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -60,7 +67,7 @@ pub(crate) struct FailBackArgs {
     #[command(flatten)]
     mirror: Mirror,
 
-    /// Replace diverged topics, after saving the records that only they have in this directory
+    /// Save the records that only this cluster has in this directory, and then delete them here
     #[arg(long, value_name = "DIR")]
     export_dir: Option<PathBuf>,
 
@@ -68,16 +75,30 @@ pub(crate) struct FailBackArgs {
     #[arg(long)]
     no_promote: bool,
 
-    /// Revert the source's recent restrictions of writes for these users; * is `User:*` [default: none]
-    #[arg(long, value_name = "USER")]
-    restore_writes: Vec<String>,
-
-    /// Promote although this cluster has users, passwords or ACLs that the source lacks, and may have revoked
-    #[arg(long)]
-    keep_local_access: bool,
+    #[command(flatten)]
+    access: AccessChoices,
 
     #[command(flatten)]
     consent: Consent,
+}
+
+impl FailBackArgs {
+    fn waivers(&self) -> Vec<MirrorWaiver> {
+        // Dropped options are among the warnings to which the operator consents.
+        let mut waivers = [self.mirror.waivers(), self.access.waivers()].concat();
+        waivers.push(MirrorWaiver::DroppedOptions);
+        if self.export_dir.is_some() {
+            waivers.extend([MirrorWaiver::OlderRecords, MirrorWaiver::DivergedRecords]);
+        }
+        waivers
+    }
+
+    fn promotion(&self) -> PromotionOptions {
+        let mut options = self.access.options();
+        // A broker of 0.5.0 knows no waivers, and compares access only with this.
+        options.is_fail_back = !self.access.waivers().contains(&MirrorWaiver::LocalAccess);
+        options
+    }
 }
 
 #[derive(Default, Serialize)]
@@ -88,10 +109,12 @@ struct FailBack {
     /// Those that are known to have diverged, and are not replaced yet.
     diverged: Vec<String>,
     replaced: Vec<Replaced>,
-    blockers: Vec<String>,
-    warnings: Vec<String>,
-    /// Those of the warnings that need no action.
-    notes: Vec<String>,
+    /// The files with older records.
+    saved: Vec<Saved>,
+    #[serde(flatten)]
+    verdict: Verdict,
+    /// Whether an earlier run has done everything.
+    already_complete: bool,
     /// `None` if none was tried.
     promotion: Option<Promotion>,
 }
@@ -104,12 +127,15 @@ impl Report for FailBack {
         if let Some(promotion) = &self.promotion {
             return promotion.page(page);
         }
-        list_warnings(page, &self.warnings, &self.notes);
         list(page, "diverged", &self.diverged, Tone::Plain);
-        list(page, "blocker", &self.blockers, Tone::Bad);
+        self.verdict.page(page);
         let topics = quantity::counted(self.topics.len() as u64, "topic");
-        if !self.blockers.is_empty() {
+        if self.verdict.is_blocked() {
             page.line("nothing was promoted", Tone::Bad);
+        } else if self.already_complete {
+            let text = "nothing is left to do: the topics were last promoted here, and the source has \
+                        got no records since";
+            page.line(text, Tone::Good);
         } else if self.dry_run {
             page.line(&format!("would fail back {topics}"), Tone::Plain);
         } else {
@@ -126,9 +152,6 @@ fn stopped(topics: &[MirrorTopic]) -> Vec<String> {
     topics.iter().filter(|it| it.is_stopped).map(|it| it.name.clone()).collect()
 }
 
-const NEEDS_EXPORT_DIR: &str = "the diverged topics may have records that the source lacks; add --export-dir \
-                                DIR to save those there and copy the topics again";
-
 struct Run<'a> {
     session: &'a Session,
     admin: &'a Admin,
@@ -137,42 +160,52 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
-    /// Checks the source, and unless `dry_run` makes the topics its copies.
-    async fn start(&mut self, dry_run: bool) -> Result<(), CliError> {
-        let action = MirrorAction::FailBack { config: self.args.mirror.config(), dry_run };
-        let response =
-            self.admin.change_mirror(&self.report.mirror, action).await.map_err(explain)?;
-        let report = &mut self.report;
+    /// Has the brokers judge the fail-back, and unless `dry_run` adopt the topics.
+    async fn ask(&mut self, dry_run: bool) -> Result<Vec<OlderRecords>, CliError> {
+        let (args, report) = (self.args, &mut self.report);
+        // A blocker of the promotion need not keep the copy from catching up meanwhile.
+        let promotion = (report.dry_run && !args.no_promote).then(|| args.promotion());
+        let action = MirrorAction::FailBack { config: args.mirror.config(), dry_run, promotion };
+        let waivers = args.waivers();
+        let mut response =
+            self.admin.change_mirror(&report.mirror, action, &waivers).await.map_err(explain)?;
         report.topics = response.topics.iter().map(|it| it.name.clone()).collect();
         report.diverged = stopped(&response.topics);
-        (report.blockers, report.warnings) = (response.blockers, response.warnings);
-        report.notes = response.notes;
-        Ok(())
+        report.verdict = Verdict::take_from(&mut response);
+        report.already_complete = response.is_complete;
+        Ok(response.older_records)
+    }
+
+    fn goes_on(&self) -> bool {
+        let FailBack { dry_run, verdict, already_complete, .. } = &self.report;
+        !(*dry_run || verdict.is_blocked() || *already_complete)
     }
 
     /// Starts the mirror with the operator's consent, unless something blocks that.
-    async fn begin(&mut self, known: Option<MirrorStatus>) -> Result<(), CliError> {
-        self.start(true).await?;
-        let (args, report) = (self.args, &mut self.report);
-        report.diverged.extend(known.iter().flat_map(|it| stopped(&it.topics)));
-        if report.blockers.is_empty() && !report.diverged.is_empty() && args.export_dir.is_none() {
-            report.blockers.push(NEEDS_EXPORT_DIR.to_owned());
-        }
-        if report.dry_run && !args.no_promote && !args.keep_local_access {
-            // The broker only warns of these, because they do not keep the copy from starting.
-            let blocking = report.warnings.extract_if(.., |it| it.contains("--keep-local-access"));
-            report.blockers.extend(blocking);
-        }
-        if report.dry_run || !report.blockers.is_empty() {
+    async fn adopt(&mut self) -> Result<(), CliError> {
+        let older = self.ask(true).await?;
+        if !self.goes_on() {
             return Ok(());
         }
-        for warning in report.warnings.iter().filter(|it| !report.notes.contains(it)) {
-            output::note(format_args!("warning: {warning}"));
-        }
-        let topics = quantity::counted(report.topics.len() as u64, "topic");
+        self.report.verdict.warning_lines().for_each(output::note);
+        let topics = quantity::counted(self.report.topics.len() as u64, "topic");
         let text = format!("Make {topics} read-only copies of the source's?");
-        args.consent.obtain(&Question::new(self.session, self.admin, text))?;
-        self.start(false).await
+        self.args.consent.obtain(&Question::new(self.session, self.admin, text))?;
+        self.save_older(older).await?;
+        self.ask(false).await.map(drop)
+    }
+
+    async fn save_older(&mut self, mut older: Vec<OlderRecords>) -> Result<(), CliError> {
+        let Some(dir) = &self.args.export_dir else { return Ok(()) };
+        older.retain(|it| !self.report.saved.iter().any(|saved| saved.topic == it.topic));
+        self.report.saved.extend(older::save(self.session, self.admin, &older, dir).await?);
+        Ok(())
+    }
+
+    /// Ends the run, with the mirror's problems as the reasons.
+    fn give_up(&mut self, status: MirrorStatus, why: &str) {
+        self.report.verdict.blockers = status.problems;
+        self.report.verdict.blockers.push(format!("{why}; see `tidemark mirror status`"));
     }
 
     /// Waits until every topic follows the source closely, and replaces those that have diverged.
@@ -183,7 +216,7 @@ impl Run<'_> {
             let status = find(self.admin, &self.report.mirror).await?;
             self.report.diverged = stopped(&status.topics);
             if !self.report.diverged.is_empty() {
-                if !self.replace_diverged(&status).await? {
+                if !self.replace_diverged(status).await? {
                     return Ok(());
                 }
                 (best, progressed_at) = ((usize::MAX, u64::MAX), Instant::now());
@@ -214,10 +247,7 @@ impl Run<'_> {
             }
             best = (behind.min(best.0), lag);
             if progressed_at.elapsed() > self.session.timeout.unwrap_or(STALL_TIMEOUT) {
-                self.report.blockers = status.problems;
-                self.report
-                    .blockers
-                    .push("the copy makes no progress; see `tidemark mirror status`".to_owned());
+                self.give_up(status, "the copy makes no progress");
                 return Ok(());
             }
             waiting.show(format!("copying: {} behind", quantity::counted(lag, "record")));
@@ -237,9 +267,7 @@ impl Run<'_> {
                 return Ok(());
             }
             if waited > self.session.timeout.unwrap_or(GROUPS_TIMEOUT) {
-                let blocker =
-                    "the groups' offsets are not copied yet; see `tidemark mirror status`";
-                self.report.blockers = [&status.problems[..], &[blocker.to_owned()]].concat();
+                self.give_up(status, "the groups' offsets are not copied yet");
                 return Ok(());
             }
             waiting.show("copying the groups' offsets".to_owned());
@@ -248,17 +276,23 @@ impl Run<'_> {
     }
 
     /// Returns whether it has replaced them all. Otherwise the report has a blocker.
-    async fn replace_diverged(&mut self, status: &MirrorStatus) -> Result<bool, CliError> {
-        let report = &mut self.report;
-        let Some(dir) = &self.args.export_dir else {
-            report.blockers = [&status.problems[..], &[NEEDS_EXPORT_DIR.to_owned()]].concat();
-            return Ok(false);
-        };
-        if report.replaced.iter().any(|it| report.diverged.contains(&it.topic)) {
-            report.blockers =
-                [&status.problems[..], &["a new copy has stopped again".to_owned()]].concat();
+    async fn replace_diverged(&mut self, status: MirrorStatus) -> Result<bool, CliError> {
+        if self.report.replaced.iter().any(|it| self.report.diverged.contains(&it.topic)) {
+            self.give_up(status, "a new copy has stopped again");
             return Ok(false);
         }
+        // The brokers judge each topic that has stopped, and the first check may not have foreseen these.
+        let older = self.ask(true).await?;
+        self.report.diverged = stopped(&status.topics);
+        if self.report.verdict.is_blocked() {
+            return Ok(false);
+        }
+        let Some(dir) = &self.args.export_dir else {
+            self.give_up(status, "copies have stopped, and are replaced only with --export-dir");
+            return Ok(false);
+        };
+        self.save_older(older).await?;
+        let report = &mut self.report;
         let text =
             format!("Export what only {} has, and copy that again?", report.diverged.join(", "));
         self.args.consent.obtain(&Question::new(self.session, self.admin, text))?;
@@ -271,18 +305,6 @@ impl Run<'_> {
             report.replaced.push(replaced);
         }
         Ok(true)
-    }
-
-    async fn promote(&mut self) -> Result<Exit, CliError> {
-        let (name, mut options) = (&self.report.mirror, PromotionOptions::default());
-        options.restored_writes = promote::named_users(&self.args.restore_writes);
-        options.refuses_local_access = !self.args.keep_local_access;
-        let planned = Promotion::of(name, false, choose(find(self.admin, name).await?, &[])?);
-        let promotion =
-            planned.conclude(promote::attempt(self.session, self.admin, name, &options).await?);
-        let exit = promotion.exit();
-        self.report.promotion = Some(promotion);
-        Ok(exit)
     }
 }
 
@@ -299,26 +321,25 @@ pub(super) async fn run(
     let is_promoting =
         |it: &MirrorStatus| !it.topics.is_empty() && it.topics.iter().all(|it| it.is_promoting);
     if dry_run || !known.as_ref().is_some_and(is_promoting) {
-        run.begin(known).await?;
-        if !dry_run && run.report.blockers.is_empty() {
+        run.adopt().await?;
+        if run.goes_on() {
             run.catch_up().await?;
         }
         // A promotion copies them itself.
-        if !dry_run && args.no_promote && run.report.blockers.is_empty() {
+        if run.goes_on() && args.no_promote {
             run.await_groups().await?;
         }
     }
-    let exit = match run.report.blockers[..] {
-        [] if dry_run || args.no_promote => Exit::Success,
-        [] => run.promote().await?,
-        _ => Exit::Conflict,
-    };
+    let mut exit = if run.report.verdict.is_blocked() { Exit::Conflict } else { Exit::Success };
+    if run.goes_on() && !args.no_promote {
+        let mirror = find(admin, &args.mirror.name).await?;
+        let promotion = promote(session, admin, mirror, &args.promotion(), &args.waivers()).await?;
+        exit = promotion.exit();
+        run.report.promotion = Some(promotion);
+    }
     session.output.print(&run.report)?;
     if exit == Exit::Conflict && run.report.promotion.is_some() {
-        output::note(
-            "the mirror keeps copying; remove the blockers, and run the same command again \
-             (--keep-local-access accepts users and ACLs that differ from the source's)",
-        );
+        output::note("the mirror keeps copying; remove the blockers, and run the command again");
     }
     Ok(exit)
 }

@@ -1,27 +1,25 @@
 //! `tidemark mirror promote`: make the copies writable.
 
-use std::{
-    io::{self, IsTerminal as _},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
 use tidemark_protocol::messages::{
-    ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic, Permission, PromotionOptions,
-    RestoredWrites, Rule,
+    ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic, MirrorWaiver, Permission,
+    PromotionOptions, RestoredWrites, Rule,
 };
 
 use super::{
-    RETRY_PAUSE, choose, explain, find, list, list_warnings, may_pass,
+    RETRY_PAUSE, choose, explain, find, may_pass,
     status::{Topic, lags},
+    verdict::Verdict,
 };
 use crate::{
     confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
-        output::{self, Page, Report, Tone},
+        output::{Page, Report, Tone},
         progress, quantity,
     },
     session::Session,
@@ -35,14 +33,15 @@ const PREVIEW_TIME: Duration = Duration::from_secs(15);
 ///
 /// Stop their producers and consumers at the source first. The command waits, for --timeout or else a
 /// minute, until every record and group offset is copied and the source is quiet; otherwise it
-/// changes nothing, and exits with 4. It exits with 7 if the source got records meanwhile.
+/// promotes nothing, and exits with 4. It does that at once if a blocker needs your action. It exits with 7
+/// if the source got records meanwhile.
 ///
-/// Promoting all topics also ends the mirror. --dry-run makes the same checks once, and exits with 4 if
+/// Promoting all topics also ends the mirror. --dry-run makes the same checks once, changes nothing, and exits with 4 if
 /// something blocks the promotion now.
 ///
-/// With `start --access`, the mirror copies the ACLs that fence the source. Name the users that may write
-/// again with --restore-writes. Otherwise a planned promotion lists all restrictions of writes of the
-/// last 24 hours, asks on a terminal, and reverts them.
+/// With `start --access`, the mirror copies the ACLs that fence the source, and cannot tell them from
+/// revocations. If the source has restricted writes in the last 24 hours, a planned promotion needs
+/// --restore-writes or --restore-no-writes. Only named users get their writes back, also with --force.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -63,7 +62,17 @@ pub(crate) struct PromoteArgs {
     #[arg(long)]
     force: bool,
 
-    /// Revert the source's recent restrictions of writes only for these users; * is `User:*`
+    #[command(flatten)]
+    access: AccessChoices,
+
+    #[command(flatten)]
+    consent: Consent,
+}
+
+/// What a promotion does about access that differs from the source's.
+#[derive(Debug, Args)]
+pub(super) struct AccessChoices {
+    /// Revert the source's recent restrictions of writes for these users; * is `User:*`
     #[arg(long, value_name = "USER")]
     restore_writes: Vec<String>,
 
@@ -71,14 +80,27 @@ pub(crate) struct PromoteArgs {
     #[arg(long, conflicts_with = "restore_writes")]
     restore_no_writes: bool,
 
-    #[command(flatten)]
-    consent: Consent,
+    /// After an adoption, promote although this cluster has users, passwords or ACLs that the source lacks,
+    /// and may have revoked
+    #[arg(long)]
+    keep_local_access: bool,
 }
 
-/// The principals of `--restore-writes`, which may be spelled as in Kafka's ACLs.
-pub(super) fn named_users(users: &[String]) -> RestoredWrites {
-    let bare = |user: &String| user.strip_prefix("User:").unwrap_or(user).to_owned();
-    RestoredWrites::Users(users.iter().map(bare).collect())
+impl AccessChoices {
+    pub(super) fn options(&self) -> PromotionOptions {
+        let mut options = PromotionOptions::default();
+        if self.restore_no_writes || !self.restore_writes.is_empty() {
+            // They may be spelled as in Kafka's ACLs.
+            let bare = |user: &String| user.strip_prefix("User:").unwrap_or(user).to_owned();
+            options.restored_writes =
+                RestoredWrites::Users(self.restore_writes.iter().map(bare).collect());
+        }
+        options
+    }
+
+    pub(super) fn waivers(&self) -> Vec<MirrorWaiver> {
+        self.keep_local_access.then_some(MirrorWaiver::LocalAccess).into_iter().collect()
+    }
 }
 
 #[derive(Serialize)]
@@ -89,46 +111,41 @@ pub(super) struct Promotion {
     /// Their lag is what was not copied. After a forced promotion, the source may have had more.
     topics: Vec<Topic>,
     groups: u32,
-    blockers: Vec<String>,
-    warnings: Vec<String>,
-    /// Those of the warnings that need no action.
-    notes: Vec<String>,
+    #[serde(flatten)]
+    verdict: Verdict,
     restored_acls: Vec<String>,
 }
 
 impl Promotion {
-    fn new(mirror: &str, forced: bool, response: ChangeMirrorResponse) -> Self {
-        let ChangeMirrorResponse {
-            topics, groups, blockers, warnings, notes, restored_acls, ..
-        } = response;
+    fn new(mirror: &str, forced: bool, mut response: ChangeMirrorResponse) -> Self {
+        let verdict = Verdict::take_from(&mut response);
+        let ChangeMirrorResponse { topics, groups, restored_acls, .. } = response;
         Self {
             mirror: mirror.to_owned(),
             promoted: false,
             forced,
             topics: topics.into_iter().map(Topic::from).collect(),
             groups,
-            blockers,
-            warnings,
-            notes,
+            verdict,
             restored_acls: restored_acls.iter().map(describe_restored).collect(),
         }
     }
 
     /// Before the broker has said more.
-    pub(super) fn of(mirror: &str, forced: bool, topics: Vec<MirrorTopic>) -> Self {
+    fn of(mirror: &str, forced: bool, topics: Vec<MirrorTopic>) -> Self {
         let mut response = ChangeMirrorResponse::default();
         response.topics = topics;
         Self::new(mirror, forced, response)
     }
 
     /// Takes the outcome of [`attempt`].
-    pub(super) fn conclude(mut self, response: Option<ChangeMirrorResponse>) -> Self {
+    fn conclude(mut self, response: Option<ChangeMirrorResponse>) -> Self {
         match response {
             Some(response) => self = Self::new(&self.mirror, self.forced, response),
             None if self.forced => {}
             None => self.topics.iter_mut().for_each(|topic| topic.lag_records = None),
         }
-        self.promoted = self.blockers.is_empty();
+        self.promoted = !self.verdict.is_blocked();
         self
     }
 
@@ -175,9 +192,8 @@ impl Report for Promotion {
     const SCHEMA: &'static str = "tidemark/mirror.promote/1";
 
     fn page(&self, page: &mut Page) {
-        list_warnings(page, &self.warnings, &self.notes);
-        if !self.blockers.is_empty() {
-            list(page, "blocker", &self.blockers, Tone::Bad);
+        self.verdict.page(page);
+        if self.verdict.is_blocked() {
             return page.line("nothing was promoted", Tone::Bad);
         }
         let topics = quantity::counted(self.topics.len() as u64, "topic");
@@ -207,21 +223,21 @@ fn describe_restored(rule: &Rule) -> String {
     format!("{verb} {:?} {operation} {resource} {:?}", rule.user, rule.name.clone() + star)
 }
 
-/// Repeats the request until nothing blocks it, or time is up. `None`: the topics were promoted, but
+/// Repeats the request until nothing blocks it, a blocker needs the operator, or time is up. `None`: the topics were promoted, but
 /// the response was lost.
-pub(super) async fn attempt(
+async fn attempt(
     session: &Session,
     admin: &Admin,
     name: &str,
     options: &PromotionOptions,
+    waivers: &[MirrorWaiver],
 ) -> Result<Option<ChangeMirrorResponse>, CliError> {
     let deadline = Instant::now() + session.timeout.unwrap_or(DRAIN_TIME);
     let (waiting, mut is_unsure) = (progress::Status::new(), false);
     let is_done = |mirrors: Vec<MirrorStatus>| !mirrors.iter().any(|it| it.name == name);
     loop {
-        match admin.change_mirror(name, MirrorAction::PromoteWith(options.clone())).await {
-            // It has ended its checks, and waits for a confirmation at most.
-            Ok(response) if !response.restored_acls.is_empty() => return Ok(Some(response)),
+        match admin.change_mirror(name, MirrorAction::PromoteWith(options.clone()), waivers).await {
+            Ok(response) if response.needs_operator => return Ok(Some(response)),
             Ok(response) => match response.blockers.first() {
                 Some(blocker) if Instant::now() < deadline => waiting.show(blocker.clone()),
                 _ => return Ok(Some(response)),
@@ -245,11 +261,14 @@ async fn preview(
     admin: &Admin,
     name: &str,
     options: &PromotionOptions,
-) -> Result<ChangeMirrorResponse, CliError> {
+    waivers: &[MirrorWaiver],
+) -> Result<Promotion, CliError> {
+    let mut options = options.clone();
+    options.dry_run = true;
     let deadline = Instant::now() + PREVIEW_TIME;
     loop {
-        match admin.change_mirror(name, MirrorAction::PromoteWith(options.clone())).await {
-            Ok(response) => return Ok(response),
+        match admin.change_mirror(name, MirrorAction::PromoteWith(options.clone()), waivers).await {
+            Ok(response) => return Ok(Promotion::new(name, options.force, response)),
             Err(error) if may_pass(&error) && Instant::now() < deadline => {}
             Err(error) => return Err(explain(error)),
         }
@@ -257,27 +276,17 @@ async fn preview(
     }
 }
 
-/// Lists the ACLs that a promotion would restore, and returns what it may restore.
-fn confirm_restored(
+/// The promotion of both `promote` and `failback`.
+pub(super) async fn promote(
     session: &Session,
     admin: &Admin,
-    args: &PromoteArgs,
-    rules: &[Rule],
-) -> Result<RestoredWrites, CliError> {
-    output::note("the promotion reverts the source's recent restrictions of writes:");
-    for rule in rules {
-        output::note(format_args!("  {}", describe_restored(rule)));
-    }
-    if args.force {
-        return Ok(RestoredWrites::Recent);
-    }
-    // Scripts have never had to confirm a planned promotion.
-    if io::stdin().is_terminal() {
-        output::note("if one of them is a revocation, name the other users with --restore-writes");
-        args.consent.obtain(&Question::new(session, admin, "Revert them all?"))?;
-    }
-    let users: std::collections::BTreeSet<_> = rules.iter().map(|it| it.user.clone()).collect();
-    Ok(RestoredWrites::Users(users.into_iter().collect()))
+    mirror: MirrorStatus,
+    options: &PromotionOptions,
+    waivers: &[MirrorWaiver],
+) -> Result<Promotion, CliError> {
+    let name = mirror.name.clone();
+    let report = Promotion::of(&name, options.force, choose(mirror, &options.topics)?);
+    Ok(report.conclude(attempt(session, admin, &name, options, waivers).await?))
 }
 
 pub(super) async fn run(
@@ -286,33 +295,25 @@ pub(super) async fn run(
     args: &PromoteArgs,
 ) -> Result<Exit, CliError> {
     let (name, mirror) = (&args.name, find(admin, &args.name).await?);
-    let mut options = PromotionOptions::default();
+    choose(mirror.clone(), &args.topics)?;
+    let (mut options, waivers) = (args.access.options(), args.access.waivers());
     (options.topics, options.force) = (args.topics.clone(), args.force);
-    options.dry_run = args.consent.dry_run;
-    if args.restore_no_writes || !args.restore_writes.is_empty() {
-        options.restored_writes = named_users(&args.restore_writes);
-    } else if !options.dry_run {
-        options.restored_writes = RestoredWrites::Ask;
-    }
-    let mut report = Promotion::of(name, args.force, choose(mirror, &args.topics)?);
-    if options.dry_run {
-        report = Promotion::new(name, args.force, preview(admin, name, &options).await?);
-        session.output.print(&report)?;
-        return Ok(if report.blockers.is_empty() { Exit::Success } else { Exit::Conflict });
-    }
     if args.force {
-        let question =
-            Question::new(session, admin, "Promote without the source?").after_all(report.losses());
-        args.consent.obtain(&question)?;
+        // Nothing may block it, so naming nobody is a choice.
+        options.restored_writes = RestoredWrites::Users(options.restored_writes.users().to_vec());
     }
-    let mut response = attempt(session, admin, name, &options).await?;
-    if options.restored_writes == RestoredWrites::Ask
-        && let Some(asking) = response.take_if(|it| !it.restored_acls.is_empty())
-    {
-        options.restored_writes = confirm_restored(session, admin, args, &asking.restored_acls)?;
-        response = attempt(session, admin, name, &options).await?;
+    if args.consent.dry_run {
+        let report = preview(admin, name, &options, &waivers).await?;
+        session.output.print(&report)?;
+        return Ok(if report.verdict.is_blocked() { Exit::Conflict } else { Exit::Success });
     }
-    let report = report.conclude(response);
+    if args.force && !args.consent.yes {
+        let report = preview(admin, name, &options, &waivers).await?;
+        let details = report.verdict.warning_lines().chain(report.losses());
+        let question = Question::new(session, admin, "Promote without the source?");
+        args.consent.obtain(&question.after_all(details))?;
+    }
+    let report = promote(session, admin, mirror, &options, &waivers).await?;
     session.output.print(&report)?;
     Ok(report.exit())
 }

@@ -166,7 +166,7 @@ pub(super) async fn delete(
         let action =
             if args.access { MirrorAction::DeleteWithAccess } else { MirrorAction::Delete };
         plan.warnings
-            .extend(admin.change_mirror(&args.name, action).await.map_err(explain)?.warnings);
+            .extend(admin.change_mirror(&args.name, action, &[]).await.map_err(explain)?.warnings);
     }
     session.output.print(&plan)?;
     Ok(Exit::Success)

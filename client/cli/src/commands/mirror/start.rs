@@ -1,13 +1,20 @@
 //! `tidemark mirror check` and `tidemark mirror start`.
 
-use std::io::{self, IsTerminal};
+use std::{
+    io::{self, IsTerminal},
+    path::PathBuf,
+};
 
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::messages::{MirrorAction, MirrorConfig};
+use tidemark_protocol::messages::{MirrorAction, MirrorConfig, MirrorWaiver, OlderRecords};
 
-use super::{explain, list, list_warnings};
+use super::{
+    explain,
+    older::{self, Saved},
+    verdict::Verdict,
+};
 use crate::{
     confirm::{Consent, Question},
     exit::{CliError, Exit},
@@ -20,7 +27,7 @@ use crate::{
 
 /// Report what a mirror would copy, and what it could not
 ///
-/// Changes nothing in either cluster. Exits with 4 if `tidemark mirror start` would refuse.
+/// Changes nothing in either cluster. Exits with 4 if `tidemark mirror start --yes` would refuse.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -39,7 +46,7 @@ pub(crate) struct CheckArgs {
 ///
 /// The brokers copy records, topic settings and group offsets, and follow new topics and partitions.
 /// The copies are read-only until `tidemark mirror promote`. To change one option and keep the others,
-/// use `tidemark mirror alter`.
+/// use `tidemark mirror alter`; this command drops the others only with --yes or after a question.
 ///
 /// Every broker needs NAME.properties or NAME.toml in its `sources_dir`, with the source's address and
 /// credentials.
@@ -53,11 +60,15 @@ pub(crate) struct StartArgs {
     mirror: Mirror,
 
     /// Make existing topics of the same names copies. Their records are kept; one that the source does
-    /// not continue stops with a reason
+    /// not continue stops with a reason. Unlike `failback`, it does not check which cluster is in use
     #[arg(long)]
     adopt: bool,
 
-    /// On a terminal, do not ask before adopting topics or dropping options of a running mirror
+    /// Before adopting topics, save their older records that the source has deleted in this directory
+    #[arg(long, value_name = "DIR", requires = "adopt")]
+    export_dir: Option<PathBuf>,
+
+    /// Drop options of a running mirror, and on a terminal adopt topics, without a question
     #[arg(short = 'y', long)]
     yes: bool,
 }
@@ -95,21 +106,26 @@ pub(super) struct Mirror {
     /// Also copy ACLs and quotas
     #[arg(long)]
     access: bool,
+
+    /// Copy a secured source although this cluster enforces no ACLs, so that everybody can read the copies
+    #[arg(long)]
+    allow_open: bool,
 }
 
 #[derive(Serialize)]
-struct Checked {
+pub(super) struct Checked {
     mirror: String,
     source_cluster_id: String,
     started: bool,
     topics: Vec<Topic>,
     groups: u32,
-    blockers: Vec<String>,
-    warnings: Vec<String>,
-    /// Those of the warnings that need no action.
-    notes: Vec<String>,
+    #[serde(flatten)]
+    verdict: Verdict,
     /// Commands that grant the source's user the rights that it lacks.
     grants: Vec<String>,
+    saved: Vec<Saved>,
+    #[serde(skip)]
+    older_records: Vec<OlderRecords>,
 }
 
 #[derive(Serialize)]
@@ -137,8 +153,7 @@ impl Report for Checked {
         if !self.topics.is_empty() {
             page.table(&rows);
         }
-        list_warnings(page, &self.warnings, &self.notes);
-        list(page, "blocker", &self.blockers, Tone::Bad);
+        self.verdict.page(page);
         if !self.grants.is_empty() {
             page.line("these commands grant the rights that the source's user lacks:", Tone::Plain);
             self.grants.iter().for_each(|command| page.line(&format!("  {command}"), Tone::Plain));
@@ -149,7 +164,7 @@ impl Report for Checked {
             quantity::counted(self.groups.into(), "group"),
             self.source_cluster_id,
         );
-        match (self.blockers.is_empty(), self.started) {
+        match (!self.verdict.is_blocked(), self.started) {
             (false, _) => page.line("nothing was changed", Tone::Bad),
             (true, false) => page.line(&format!("ready to copy {copied}"), Tone::Good),
             (true, true) => {
@@ -174,6 +189,10 @@ impl Mirror {
         config.copies_access = self.access;
         config
     }
+
+    pub(super) fn waivers(&self) -> Vec<MirrorWaiver> {
+        self.allow_open.then_some(MirrorWaiver::OpenCluster).into_iter().collect()
+    }
 }
 
 pub(super) async fn check(
@@ -181,17 +200,17 @@ pub(super) async fn check(
     admin: &Admin,
     CheckArgs { mirror, adopt }: CheckArgs,
 ) -> Result<Exit, CliError> {
-    let config = mirror.config();
-    submit(session, admin, mirror.name, config, adopt, false).await
+    let waivers = [&mirror.waivers()[..], &[MirrorWaiver::DroppedOptions]].concat();
+    let action = MirrorAction::Check { config: mirror.config(), adopt };
+    Checked::ask(admin, &mirror.name, action, &waivers).await?.print(session)
 }
 
 pub(super) async fn start(
     session: &Session,
     admin: &Admin,
-    StartArgs { mirror, adopt, yes }: StartArgs,
+    StartArgs { mirror, adopt, export_dir, yes }: StartArgs,
 ) -> Result<Exit, CliError> {
-    let config = mirror.config();
-    // Scripts get the broker's warnings instead: they have never had to confirm this command.
+    let (config, mut waivers, mut may_drop) = (mirror.config(), mirror.waivers(), yes);
     if !yes && io::stdin().is_terminal() {
         let mirrors = admin.describe_mirrors().await.map_err(explain)?;
         let known = mirrors.iter().find(|it| it.name == mirror.name);
@@ -201,6 +220,7 @@ pub(super) async fn start(
             output::note("`tidemark mirror alter` changes only the options that are given");
             let text = format!("Drop {} of the running mirror?", dropped.join(" "));
             consent.obtain(&Question::new(session, admin, text))?;
+            may_drop = true;
         }
         if adopt {
             let source = &config.source;
@@ -208,41 +228,53 @@ pub(super) async fn start(
             consent.obtain(&Question::new(session, admin, text))?;
         }
     }
-    submit(session, admin, mirror.name, config, adopt, true).await
+    waivers.extend(may_drop.then_some(MirrorWaiver::DroppedOptions));
+    let mut saved = Vec::new();
+    if let Some(dir) = &export_dir {
+        waivers.push(MirrorWaiver::OlderRecords);
+        let action = MirrorAction::Check { config: config.clone(), adopt };
+        let checked = Checked::ask(admin, &mirror.name, action, &waivers).await?;
+        if checked.verdict.is_blocked() {
+            return checked.print(session);
+        }
+        saved = older::save(session, admin, &checked.older_records, dir).await?;
+    }
+    let action = MirrorAction::Start { config, adopt };
+    Checked { saved, ..Checked::ask(admin, &mirror.name, action, &waivers).await? }.print(session)
 }
 
-/// Checks a configuration, perhaps starts the mirror with it, and prints the findings.
-pub(super) async fn submit(
-    session: &Session,
-    admin: &Admin,
-    name: String,
-    config: MirrorConfig,
-    adopt: bool,
-    starts: bool,
-) -> Result<Exit, CliError> {
-    let action = if starts {
-        MirrorAction::Start { config, adopt }
-    } else {
-        MirrorAction::Check { config, adopt }
-    };
-    let response = admin.change_mirror(&name, action).await.map_err(explain)?;
-    let topics = response.topics.into_iter().map(|topic| Topic {
-        name: topic.name,
-        partitions: topic.partitions,
-        records: topic.lag_records,
-        size_bytes: topic.size_bytes,
-    });
-    let is_possible = response.blockers.is_empty();
-    session.output.print(&Checked {
-        mirror: name,
-        source_cluster_id: response.cluster_id,
-        started: starts && is_possible,
-        topics: topics.collect(),
-        groups: response.groups,
-        blockers: response.blockers,
-        warnings: response.warnings,
-        notes: response.notes,
-        grants: response.grants,
-    })?;
-    Ok(if is_possible { Exit::Success } else { Exit::Conflict })
+impl Checked {
+    /// Has the brokers check a configuration, and perhaps start the mirror with it.
+    pub(super) async fn ask(
+        admin: &Admin,
+        name: &str,
+        action: MirrorAction,
+        waivers: &[MirrorWaiver],
+    ) -> Result<Self, CliError> {
+        let starts = matches!(action, MirrorAction::Start { .. });
+        let mut response = admin.change_mirror(name, action, waivers).await.map_err(explain)?;
+        let verdict = Verdict::take_from(&mut response);
+        let topics = response.topics.into_iter().map(|topic| Topic {
+            name: topic.name,
+            partitions: topic.partitions,
+            records: topic.lag_records,
+            size_bytes: topic.size_bytes,
+        });
+        Ok(Self {
+            mirror: name.to_owned(),
+            source_cluster_id: response.cluster_id,
+            started: starts && !verdict.is_blocked(),
+            topics: topics.collect(),
+            groups: response.groups,
+            verdict,
+            grants: response.grants,
+            saved: Vec::new(),
+            older_records: response.older_records,
+        })
+    }
+
+    pub(super) fn print(&self, session: &Session) -> Result<Exit, CliError> {
+        session.output.print(self)?;
+        Ok(if self.verdict.is_blocked() { Exit::Conflict } else { Exit::Success })
+    }
 }

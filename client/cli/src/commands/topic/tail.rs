@@ -1,8 +1,10 @@
-//! Saves the newest records of a topic that is about to be deleted, in the format of `topic export`.
+//! Saves the records of a topic that a mirror is about to delete, in the format of `topic export`.
 
 use std::{
+    collections::BTreeMap,
     fs::{self, DirBuilder, File},
     io::{self, BufReader, BufWriter},
+    ops::Range,
     os::unix::fs::DirBuilderExt as _,
     path::Path,
     time::{Duration, Instant},
@@ -42,6 +44,14 @@ impl<'a> Tail<'a> {
 
     pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionIndex> + use<> {
         (0..).take(self.title.partitions.len())
+    }
+
+    /// Leaves out everything but these offsets.
+    pub(crate) fn keep_only(&mut self, ranges: &BTreeMap<PartitionIndex, Range<Offset>>) {
+        for (partition, (start, end)) in (0..).zip(&mut self.title.partitions) {
+            let kept = ranges.get(&partition).cloned().unwrap_or_default();
+            (*start, *end) = (kept.start.clamp(*start, *end), kept.end.clamp(*start, *end));
+        }
     }
 
     /// Leaves out the records below `offset`, unless one of them may be committed by a later marker. A

@@ -7,7 +7,7 @@ use tidemark_protocol::{
     batch::Record,
     messages::{
         ChangeMirrorRequest, DescribeMirrorsRequest, FetchOffsetsRequest, MirrorAction,
-        MirrorConfig, OffsetQuery,
+        MirrorConfig, MirrorWaiver, OffsetQuery,
     },
     partitioner::partition_for_key,
 };
@@ -153,7 +153,10 @@ pub(super) fn ensure(
 }
 
 fn change(action: MirrorAction) -> ChangeMirrorRequest {
-    ChangeMirrorRequest::new(MIRROR.to_owned(), action, LONG_TIMEOUT_MS)
+    // Neither cluster enforces ACLs, and the script knows which records its trims delete.
+    let waivers =
+        [MirrorWaiver::OpenCluster, MirrorWaiver::OlderRecords, MirrorWaiver::LocalAccess];
+    ChangeMirrorRequest::new(MIRROR.to_owned(), action, &waivers, LONG_TIMEOUT_MS)
 }
 
 fn names(topics: &[&str]) -> Vec<String> {
@@ -184,6 +187,12 @@ fn promote(pair: &mut Pair, side: Side, topics: &[&str], force: bool) -> Result<
         // A response may be lost, and a broker that has just started has old metadata.
         let image = pair.image(side);
         let has_ended = image.mirror(MIRROR).is_none() && image.metadata_index() > began_at;
+        let is_unverified =
+            image.findings_of_mirror(MIRROR).any(|(_, it)| it.unverified_at.is_some());
+        if is_unverified && response.as_ref().is_ok_and(|it| it.needs_operator) {
+            // The script compares the records itself. If this request fails, the next attempt repeats it.
+            drop(pair.call_slow(side, &change(MirrorAction::Accept { topics: names(topics) }))?);
+        }
         Ok(match response {
             Ok(response) => response.blockers.first().map_or(Ok(()), not_yet),
             Err(_) if has_ended => Ok(()),

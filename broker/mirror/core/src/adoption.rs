@@ -1,0 +1,62 @@
+//! What an adoption deletes, and whether a fail-back goes in the right direction.
+//!
+//! Invariants:
+//!
+//! 1. Every record that this cluster would keep, and that is below the source's log start, is named.
+//! 2. A fail-back never takes the cluster that was promoted last for the one that was left.
+
+use std::ops::Range;
+
+use tidemark_protocol::{LeaderEpoch, Offset};
+
+/// The offsets that a partition loses by following the source's log start. `kept` begins at the first
+/// record that its own retention keeps, because it would delete the earlier ones anyway.
+pub fn older_records(kept: Range<Offset>, source_start: Offset) -> Option<Range<Offset>> {
+    Some(kept.start..source_start.min(kept.end)).filter(|it| !it.is_empty())
+}
+
+/// The leader epochs in which each cluster last promoted a topic that it had copied from the other.
+#[derive(Clone, Copy, Debug)]
+pub struct Promotions {
+    pub here: Option<LeaderEpoch>,
+    pub at_source: Option<LeaderEpoch>,
+}
+
+/// Which cluster counts as the one in use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum InUse {
+    Here,
+    Source,
+    /// Neither has promoted the topic, so they may be unrelated.
+    Unknown,
+}
+
+impl Promotions {
+    pub fn in_use(self) -> InUse {
+        match self.at_source {
+            theirs if self.here > theirs => InUse::Here,
+            Some(_) => InUse::Source,
+            None => InUse::Unknown,
+        }
+    }
+}
+
+/// How the source's last batch of a partition compares with the batch at that offset here.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastBatch {
+    Equal,
+    Different,
+    /// It is empty, or one side has deleted it.
+    Uncompared,
+}
+
+/// Whether the source has nothing that a partition lacked at its promotion. `promoted_at` is past the
+/// barrier, and past the abort markers of a forced promotion, whose offsets the source may have used since.
+pub fn ends_at_promotion(source_end: Offset, promoted_at: Offset, last: LastBatch) -> bool {
+    let barrier = promoted_at.saturating_sub(1);
+    match last {
+        LastBatch::Equal => source_end <= barrier,
+        LastBatch::Different => false,
+        LastBatch::Uncompared => source_end == barrier,
+    }
+}

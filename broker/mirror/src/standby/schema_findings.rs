@@ -1,0 +1,107 @@
+//! Decides what the differences between two registries mean.
+//!
+//! Invariant: a schema that would decode the records of a command's topics wrongly is a `SchemaConflict`. One
+//! that concerns only other topics is a warning.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidemark_controller::names::quote;
+use tidemark_coordinator::registry::{Plan, Reach};
+use tidemark_mirror_core::verdict::{Finding, Kind};
+use tidemark_protocol::messages::SchemaVersion;
+
+use crate::some_of;
+
+/// The versions that the registry has refused, by the reason.
+pub(super) type Refusals = BTreeMap<(Kind, String), BTreeSet<String>>;
+
+pub(super) fn named(version: &SchemaVersion) -> String {
+    format!("{} version {}", quote(&version.subject), version.version)
+}
+
+/// `matters` tells whether the command's topics may use a subject, and `reach` how far that follows the source.
+pub(super) fn describe(
+    plan: &Plan,
+    refusals: Refusals,
+    matters: impl Fn(&str) -> bool,
+    reach: impl Fn(&str) -> Reach,
+) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let (serious, other): (Vec<_>, Vec<_>) =
+        plan.id_conflicts.iter().partition(|it| matters(&it.subject));
+    for (versions, kind) in [(serious, Kind::SchemaConflict), (other, Kind::Caveat)] {
+        let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));
+        findings.extend((!versions.is_empty()).then(|| {
+            kind.of_mirror(format!(
+                "these schema ids of the source belong to other schemas here, so records would be decoded \
+                 wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME`",
+                some_of(versions.iter().map(with_id))
+            ))
+        }));
+    }
+    let is_serious =
+        |it: &&SchemaVersion| matters(&it.subject) && reach(&it.subject) != Reach::Additions;
+    let (serious, other): (Vec<_>, Vec<_>) = plan.version_conflicts.iter().partition(is_serious);
+    let cure = "; register this cluster's under another subject if records use them, and delete them \
+                with `tidemark schema delete --version N`, then with `--permanent`";
+    for (versions, kind, cure) in [(serious, Kind::SchemaConflict, cure), (other, Kind::Caveat, "")]
+    {
+        findings.extend((!versions.is_empty()).then(|| {
+            kind.of_mirror(format!(
+                "these versions are other schemas here than at the source: {}{cure}",
+                some_of(versions.into_iter().map(named))
+            ))
+        }));
+    }
+    let refused = |((kind, why), what): ((Kind, String), _)| {
+        kind.of_mirror(format!("cannot copy {}: {why}", some_of(what)))
+    };
+    findings.extend(refusals.into_iter().take(3).map(refused));
+    findings.extend(only_here(plan).map(|text| Kind::Caveat.of_mirror(text)));
+    findings
+}
+
+fn only_here(plan: &Plan) -> impl Iterator<Item = String> {
+    let versions = (!plan.own_versions.is_empty()).then(|| {
+        format!(
+            "the source lacks these schemas, which stay; delete those that it has deleted: {}",
+            some_of(plan.own_versions.iter().map(named))
+        )
+    });
+    let scope = |it: &String| if it.is_empty() { "the registry".to_owned() } else { quote(it) };
+    let settings = (!plan.own_settings.is_empty()).then(|| {
+        format!(
+            "these keep other compatibility settings than the source has, because they are used here: {}",
+            some_of(plan.own_settings.iter().map(scope))
+        )
+    });
+    let id = plan.threatened_id.map(|id| {
+        format!(
+            "schema id {id} is taken here, and the source may assign it next or has deleted another \
+             schema with it; its records with that id would be decoded wrongly"
+        )
+    });
+    [versions, settings, id].into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_conflict_blocks_only_the_topics_that_use_its_subject() {
+        let kinds = |plan: &Plan, matters, reach| {
+            let findings = describe(plan, Refusals::new(), |_| matters, |_| reach);
+            findings.iter().map(|it| it.kind).collect::<Vec<_>>()
+        };
+        let ids = Plan {
+            id_conflicts: vec![SchemaVersion::new("orders-value", 1, 1, false)],
+            ..Plan::default()
+        };
+        assert_eq!(kinds(&ids, true, Reach::Additions), [Kind::SchemaConflict]);
+        assert_eq!(kinds(&ids, false, Reach::Everything), [Kind::Caveat]);
+        let versions = Plan { version_conflicts: ids.id_conflicts, ..Plan::default() };
+        assert_eq!(kinds(&versions, true, Reach::Everything), [Kind::SchemaConflict]);
+        assert_eq!(kinds(&versions, true, Reach::Additions), [Kind::Caveat]);
+    }
+}
