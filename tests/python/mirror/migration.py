@@ -138,6 +138,7 @@ class Migration:
         assert "orders" in self.documented("mirror status")
         self.kafka.kill(3)
         self.documented("mirror verify")
+        self.documented("mirror accept")
         # Unlike a promotion, a dry run does not wait until Kafka has replaced the dead leader.
         dry_run = ("mirror", "promote", "kafka", "--dry-run")
         wait_until("Kafka's failover", lambda: "blocker:" not in self.tidemark.cli(*dry_run, code=None))
