@@ -230,8 +230,10 @@ impl Plan {
         let first = state.first_offset();
         let start = match wanted.start {
             Start::Newest => return,
-            Start::Cut(_, Some(position)) => position.start.clamp(first, state.end),
-            Start::Cut(_, None) => state.oldest_start().max(first),
+            // Records whose deletion is forgotten stay deleted, even if an object still has them.
+            Start::Cut(_, position) => {
+                position.map_or(0, |it| it.start).clamp(state.oldest_start().max(first), state.end)
+            }
             Start::Time { at_ms, trims } => {
                 let trimmed_by = |ms: TimestampMs| {
                     trims.iter().filter(|(trim_ms, _)| *trim_ms <= ms).map(|(_, to)| *to).max()

@@ -64,7 +64,8 @@ fn records_progress_trims_and_topics_are_those_of_the_cut() -> Result<()> {
         assert_eq!(done(&cli, "consume rows --group readers -e").text(), records(6..10));
         run(&cli, &format!("cluster restore {source} --latest --yes")).exits(4);
         done(&cli, &format!("topic restore rows --from {source} --latest --as newest"));
-        assert_holds(&cli, "newest", 12..20);
+        // Its start is that of the cut.
+        assert_holds(&cli, "newest", 2..20);
         Ok(())
     })
 }

@@ -82,6 +82,8 @@ fn a_bucket_with_marks_and_a_cut_is_verified_and_restored() -> Result<()> {
     let later =
         format!("topic restore orders --from {source} --at {} --as later", EARLIER_MS + 7_200_000);
     assert!(run(&cli, &later).exits(PARTIAL).text().contains("before that time"));
-    assert!(!done(&cli, "topic describe earlier-orders").text().contains("segment_bytes"));
+    // It has the newest settings, which must not compact the records of that time.
+    assert!(done(&cli, "topic describe earlier-orders").text().contains("segment_bytes"));
+    assert!(done(&cli, "topic describe earlier-profiles").text().contains("min_compaction_lag_ms"));
     Ok(())
 }

@@ -40,7 +40,7 @@ pub(super) struct Outline {
     pub(super) left_out: u64,
     pub(super) reach: Reach,
     /// Whether it has records from after the cut.
-    pub(super) is_ahead: bool,
+    pub(super) passes_cut: bool,
     /// Whether the source is itself the result of a restore.
     pub(super) was_restored: bool,
     /// Whether its newest objects have transactions.
@@ -98,7 +98,7 @@ pub(super) async fn outline(
         max_timestamp: plan.state.max_timestamp().min(until_ms.unwrap_or(TimestampMs::MAX)),
         untrimmed: plan.undone_to.map_or(0, |to| to.min(end).saturating_sub(start)),
         reach: extent.reach(restore.plan, basis.cut(), closed),
-        is_ahead: plan
+        passes_cut: plan
             .state
             .newest_mark_ms()
             .zip(basis.at_ms())

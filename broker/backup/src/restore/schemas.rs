@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ops::Range, time::Duration};
 
 use futures_util::future::try_join_all;
-use tidemark_bucket::{CatalogTopic, Object};
+use tidemark_bucket::{CatalogTopic, Object, consistent::ConsistentCut};
 use tidemark_controller::names::quote;
 use tidemark_coordinator::{Record, RegistryLoader, registry::RegistryState};
 use tidemark_protocol::{
@@ -134,7 +134,10 @@ pub(super) async fn restore_deleted(
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
     for (source, name) in topics {
-        let closed = restore.closed(source).await?;
+        // The deletion of an empty topic does not wait for the registry's upload.
+        let has_registry =
+            |cut: &ConsistentCut| registry(restore).is_some_and(|it| cut.topic(it.id).is_some());
+        let closed = restore.closed(source).await?.filter(has_registry);
         let at_deletion = || AsOf::basis(restore.basis_of(source, closed.as_ref()));
         let as_of = restore.is_wanted_as_deleted(source).then(at_deletion);
         let Some(as_of) = as_of.or(earlier_state(restore)) else { continue };
@@ -222,9 +225,13 @@ pub(super) async fn call(
     restore.broker.registry.call(call, Instant::now() + CALL_TIMEOUT).await
 }
 
+fn registry<'a>(restore: &Restore<'a>) -> Option<&'a CatalogTopic> {
+    restore.catalog.topics.iter().find(|it| it.name == REGISTRY_TOPIC)
+}
+
 /// `None`: the source had no registry. One that cannot be read is a shortfall, and counts as empty.
 async fn read(restore: &Restore<'_>, as_of: AsOf<'_>) -> Result<Option<Backup>, Failure> {
-    let Some(topic) = restore.catalog.topics.iter().find(|it| it.name == REGISTRY_TOPIC) else {
+    let Some(topic) = registry(restore) else {
         return Ok(None);
     };
     let backup = restore.report.tolerate(WHAT, Box::pin(load(restore, topic, as_of)).await)?;

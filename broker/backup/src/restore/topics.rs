@@ -208,7 +208,7 @@ fn judge(
     let is_compacted =
         topic.settings.get("cleanup_policy").is_some_and(|it| it.contains("compact"));
     if request.state == RestoredState::Unspecified
-        && outlines.iter().any(|it| it.is_ahead && (is_compacted || it.is_transactional))
+        && outlines.iter().any(|it| it.passes_cut && (is_compacted || it.is_transactional))
     {
         add(Lack::AheadOfCut)?;
     }

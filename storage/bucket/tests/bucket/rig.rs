@@ -177,9 +177,11 @@ impl Store for Memory {
     }
 
     fn list_dirs(&self, dir: String) -> Reply<'_, Vec<String>> {
-        assert!(dir.is_empty(), "only the clusters are listed");
-        let names = ["old", "new", "newer"].into_iter().filter(|id| !self.names(id).is_empty());
-        Box::pin(std::future::ready(Ok(names.map(str::to_owned).collect())))
+        let prefix = if dir.is_empty() { dir } else { format!("{dir}/") };
+        let dir_of =
+            |name: &String| Some(name.strip_prefix(&prefix)?.split_once('/')?.0.to_owned());
+        let dirs: BTreeSet<_> = self.state().objects.keys().filter_map(dir_of).collect();
+        Box::pin(std::future::ready(Ok(dirs.into_iter().collect())))
     }
 
     fn delete(&self, names: Vec<String>) -> Reply<'_, ()> {

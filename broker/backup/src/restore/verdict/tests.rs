@@ -1,3 +1,5 @@
+//! Tests of the verdict, on the backup of the plan's tests.
+
 use tidemark_bucket::backup::{Backup, Uncataloged};
 
 use super::*;
