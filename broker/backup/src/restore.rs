@@ -146,7 +146,7 @@ impl Restore<'_> {
         self.cluster_id.clone_into(&mut response.cluster_id);
         (response.catalog_ms, response.can_survey) = (self.catalog.written_ms, true);
         response.group_partitions = self.groups_topic().map_or(0, |topic| topic.partitions);
-        response.cut_ms = self.plan.basis().at_ms();
+        (response.cut_ms, response.checks_deletions) = (self.plan.basis().at_ms(), true);
         response.consistent_cut = self.plan.cut.as_ref().map(|cut| cut.number);
         if self.plan.choice.is_consistent && self.plan.lacks_cut_at_time() {
             self.report.note_outdated_cut();

@@ -210,6 +210,9 @@ pub struct RestoreResponse {
     /// Whether that cut is much earlier than `at_ms`, or without it, than records that the step has seen.
     #[serde(default)]
     pub is_cut_outdated: bool,
+    /// False from release 0.5.0, which does not check that a deleted topic was uploaded whole.
+    #[serde(default)]
+    pub checks_deletions: bool,
 }
 
 /// A topic of a backup.

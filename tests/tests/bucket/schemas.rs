@@ -248,9 +248,14 @@ fn a_restored_topic_gets_back_the_subject_that_was_deleted_with_it() -> Result<(
         done(&cli, "topic delete orders --yes");
         moment(&cli)?;
         done(&cli, "schema delete orders-value --yes");
+        let original = done(&cli, &format!("bucket list {} -o json", store.url)).json();
+        let restore =
+            format!("topic restore {}", original["topics"][0]["id"].as_str().unwrap_or_default());
+        assert!(run(&cli, &restore).exits(PARTIAL).text().contains("register that schema again"));
+        done(&cli, "topic delete orders --yes");
         done(&cli, "schema delete orders-value --permanent --yes");
         id_of(&cli, "orders-value").unwrap_err();
-        done(&cli, "topic restore orders");
+        done(&cli, &restore);
         assert_eq!(id_of(&cli, "orders-value")?, id);
         Ok(())
     })

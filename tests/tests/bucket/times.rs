@@ -122,7 +122,9 @@ fn after_keys_were_overwritten(cli: &Cli) -> Result<()> {
     // This record is so large that its upload includes the small objects before it.
     write(&format!("last={}\n", "x".repeat(10_000)));
     sync(cli);
-    done(cli, &format!("topic restore users --at {at_ms} --as users-before"));
+    let restored = done(cli, &format!("topic restore users --at {at_ms} --as users-before"));
+    // The topic may not have been compacted at that time.
+    assert!(restored.text().contains("min_compaction_lag_ms=0"), "{}", restored.text());
     eventually("the old values", || Ok(read("users-before") == values("old")))
 }
 

@@ -35,8 +35,6 @@ pub(super) struct Plan {
     pub(super) backup: Backup,
     /// `None`: the backup has none up to the wanted time, or the restore needs none.
     pub(super) cut: Option<ConsistentCut>,
-    /// The topics that have the settings of the cut.
-    rewound: BTreeSet<TopicId>,
     /// The topics that are excluded from the backup in its newest catalog.
     excluded: BTreeSet<TopicId>,
 }
@@ -50,7 +48,6 @@ impl Plan {
         let cut = cut.filter(|_| !(is_newest && choice.is_own));
         let catalog = &mut backup.catalog;
         let excluded = catalog.topics.iter().filter(|it| !it.is_copied()).map(|it| it.id).collect();
-        let mut rewound = BTreeSet::new();
         if let Some(metadata) = cut.as_ref().and_then(|cut| cut.metadata.as_ref()) {
             let mut then: BTreeMap<_, _> = metadata.topics.iter().map(|it| (it.id, it)).collect();
             for topic in &mut catalog.topics {
@@ -60,12 +57,10 @@ impl Plan {
                     (topic.settings, topic.inherited) =
                         (then.settings.clone(), then.inherited.clone());
                     topic.replication_factor = then.replication_factor;
-                    rewound.insert(topic.id);
                 }
             }
             if catalog.metadata_index < metadata.catalog_index {
                 // The catalogs that named them are lost.
-                rewound.extend(then.keys());
                 catalog.topics.extend(then.into_values().cloned());
             }
             if !is_newest {
@@ -74,7 +69,7 @@ impl Plan {
                 catalog.dynamic_topic_defaults.clone_from(&metadata.dynamic_topic_defaults);
             }
         }
-        Self { choice, backup, cut, rewound, excluded }
+        Self { choice, backup, cut, excluded }
     }
 
     /// The cut, if the logs end there.
@@ -107,9 +102,9 @@ impl Plan {
         cut.topics.len().saturating_sub(kept.filter(|it| cut.topic(it.id).is_some()).count())
     }
 
-    /// Whether a time is wanted for which the topic's settings are not known.
-    pub(super) fn lacks_settings(&self, topic: &CatalogTopic) -> bool {
-        self.choice.at_ms.is_some() && !self.rewound.contains(&topic.id)
+    /// Whether the settings may be those of another time than the records. They can change between two cuts.
+    pub(super) fn lacks_settings(&self) -> bool {
+        self.choice.at_ms.is_some() && self.consistent().is_none_or(|cut| cut.metadata.is_none())
     }
 
     /// Whether the topic is expected to lack its records, because it is excluded from the backup to this day.
@@ -293,15 +288,15 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn settings_and_topics_of_a_time_are_known_only_from_a_cut_before_it() {
-        let lacks = |at_ms| {
-            let plan = plan(backup(), at(at_ms));
-            let [kept, later] = ["kept", "later"].map(|it| plan.lacks_settings(plan.topics()[it]));
-            (plan.lacks_cut_at_time(), kept, later)
-        };
-        assert_eq!(lacks(CUT_MS - 1), (true, true, true));
-        assert_eq!(lacks(CUT_MS + TOLERANCE_MS), (false, false, true));
-        assert_eq!(lacks(CUT_MS + TOLERANCE_MS + 1), (true, false, true));
+    fn the_topics_of_a_time_are_known_only_from_a_cut_shortly_before_it() {
+        let times = [CUT_MS - 1, CUT_MS + TOLERANCE_MS, CUT_MS + TOLERANCE_MS + 1];
+        assert_eq!(times.map(|ms| plan(backup(), at(ms)).lacks_cut_at_time()), [true, false, true]);
+    }
+
+    #[test]
+    fn only_a_consistent_restore_to_a_time_has_the_settings_of_its_records() {
+        let choices = [LATEST, at(CUT_MS), Choice { is_consistent: true, ..at(CUT_MS) }];
+        assert_eq!(choices.map(|it| plan(backup(), it).lacks_settings()), [false, true, false]);
     }
 
     #[test]

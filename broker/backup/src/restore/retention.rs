@@ -10,8 +10,8 @@ pub(super) enum Age {
     Newest(Option<i64>),
     /// It is as it was at an earlier time.
     Past,
-    /// Its settings are from a later time than its records.
-    PastWithLaterSettings,
+    /// Its settings may be from another time than its records.
+    PastWithOtherSettings,
 }
 
 /// Removes the limits that would delete the records again, and returns them as `NAME=VALUE`.
@@ -20,7 +20,7 @@ pub(super) fn suspend(age: Age, given: &mut TopicSettings) -> Result<Vec<String>
     let (deletes, compacts) = (config.cleanup_policy.delete, config.cleanup_policy.compact);
     let is_past = !matches!(age, Age::Newest(_));
     let has_expired = |kept: &u64| matches!(age, Age::Newest(Some(ms)) if ms > kept.cast_signed());
-    let is_unsure = compacts && matches!(age, Age::PastWithLaterSettings);
+    let is_unsure = compacts && matches!(age, Age::PastWithOtherSettings);
     // No record is older than this, and the maximum must not be below the minimum.
     let never = i64::MAX.to_string();
     let has_max = is_unsure && given.contains_key("max_compaction_lag_ms");
@@ -63,9 +63,9 @@ mod tests {
     fn only_what_would_delete_restored_records_is_suspended() {
         assert!(suspended(Age::Newest(Some(5_000)), "delete").is_empty());
         assert_eq!(suspended(Age::Newest(Some(5_001)), "delete"), ["retention_ms=5000"]);
-        assert_eq!(suspended(Age::PastWithLaterSettings, "delete"), ["retention_ms=5000"]);
+        assert_eq!(suspended(Age::PastWithOtherSettings, "delete"), ["retention_ms=5000"]);
         assert!(suspended(Age::Past, "compact").is_empty());
         let both = ["min_compaction_lag_ms=0", "max_compaction_lag_ms=7000"];
-        assert_eq!(suspended(Age::PastWithLaterSettings, "compact"), both);
+        assert_eq!(suspended(Age::PastWithOtherSettings, "compact"), both);
     }
 }

@@ -128,11 +128,12 @@ pub(super) async fn restore_of_topics(
     items.store().await
 }
 
-/// Imports the schemas that topics of this cluster had then, and that have been deleted permanently since.
+/// Imports the schemas that topics of this cluster had then, and that have been deleted since.
 pub(super) async fn restore_deleted(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
+    use ErrorCode::{UnknownSchema, UnknownSchemaVersion, UnknownSubject};
     for (source, name) in topics {
         // The deletion of an empty topic does not wait for the registry's upload.
         let has_registry =
@@ -142,23 +143,44 @@ pub(super) async fn restore_deleted(
         let as_of = restore.is_wanted_as_deleted(source).then(at_deletion);
         let Some(as_of) = as_of.or(earlier_state(restore)) else { continue };
         let Some(Backup { state, .. }) = read(restore, as_of).await? else { continue };
-        for (SchemaVersion { subject, version, id, .. }, addition) in
+        for (SchemaVersion { subject, version, id, is_deleted, .. }, addition) in
             state.imports_of_topic(&source.name, name)
         {
-            let lookup = RegistryCall::Schema {
-                key: SchemaKey::Id(id),
-                subject: context_of(&subject).to_owned(),
+            // Consumers need only the id. The producers of a topic that gets its name back need the subject too.
+            let lookup = if source.name == *name && !is_deleted {
+                RegistryCall::Version {
+                    subject: subject.clone(),
+                    version: Some(version),
+                    deleted: false,
+                }
+            } else {
+                RegistryCall::Schema {
+                    key: SchemaKey::Id(id),
+                    subject: context_of(&subject).to_owned(),
+                }
             };
-            let outcome = match call(restore, lookup).await {
-                Err(failure) if failure.code == ErrorCode::UnknownSchema => {
-                    restore.broker.registry.store(addition, Instant::now() + CALL_TIMEOUT).await
+            let outcome = match call(restore, lookup.clone()).await {
+                Err(Failure {
+                    code: UnknownSchema | UnknownSchemaVersion | UnknownSubject,
+                    ..
+                }) => {
+                    match restore
+                        .broker
+                        .registry
+                        .store(addition, Instant::now() + CALL_TIMEOUT)
+                        .await
+                    {
+                        // An import undoes no soft deletion.
+                        Ok(_) => call(restore, lookup).await,
+                        refused => refused,
+                    }
                 }
                 outcome => outcome,
             };
             report_refusal(restore, outcome, || {
                 format!(
-                    "records of topic {} with schema id {id} cannot be decoded, because version {version} of {} \
-                     was deleted and cannot be imported",
+                    "topic {} lacks version {version} of {}, with schema id {id}, which was deleted and cannot be \
+                     imported; register that schema again",
                     quote(name),
                     quote(&subject)
                 )

@@ -157,7 +157,7 @@ async fn one(
             None => Age::Newest(
                 shown.max_timestamp_ms.map(|ms| broker.clock.wall_ms().saturating_sub(ms)),
             ),
-            Some(_) if plan.lacks_settings(source) => Age::PastWithLaterSettings,
+            Some(_) if plan.lacks_settings() => Age::PastWithOtherSettings,
             Some(_) => Age::Past,
         };
         shown.suspended = retention::suspend(age, &mut given)?;

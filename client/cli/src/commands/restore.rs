@@ -426,7 +426,8 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     let needs_cut = at.is_none() && (consistent || prefers_cut && live.is_some());
     let wanted = if needs_cut { Wanted::Cut } else { Wanted::Records(&names, age) };
     let uploaded = if is_own { await_upload(&restore.admin, wanted).await } else { Ok(()) };
-    let mut planned = restore.step(RestoreStep::PlanTopic { name: args.name }).await?.topics;
+    let RestoreResponse { topics: mut planned, checks_deletions, .. } =
+        restore.step(RestoreStep::PlanTopic { name: args.name }).await?;
     let is_gone = |id| is_own && !metadata.topics.iter().any(|topic| topic.id == id);
     let is_deleted = planned.iter().any(|topic| topic.is_deleted || is_gone(topic.id));
     if consistent || prefers_cut && !is_deleted {
@@ -434,6 +435,11 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     }
     let keeps_name = |it: &&BackupTopic| args.new_name.as_ref().is_none_or(|name| *name == it.name);
     let with_groups = planned.first().filter(keeps_name).map(|topic| topic.id);
+    if is_deleted && !checks_deletions {
+        let why =
+            "the broker runs release 0.5.0, which does not upload a topic before its deletion";
+        restore.report.shortfalls.push(format!("the topic may lack its last records: {why}"));
+    }
     // A deletion has uploaded the records and the offsets, or the broker reports that.
     if let Some(why) = uploaded.err().filter(|_| !is_deleted) {
         restore.report.shortfalls.push(format!("the records may be older ones: {why}"));
