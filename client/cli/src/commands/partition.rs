@@ -9,7 +9,7 @@ mod relocate;
 
 use clap::{Args, Subcommand};
 use tidemark_client::{Admin, placement::is_hidden};
-use tidemark_protocol::ids::AUDIT_TOPIC;
+use tidemark_protocol::{ids::AUDIT_TOPIC, messages::MetadataResponse};
 
 use crate::{
     exit::{CliError, Exit},
@@ -49,7 +49,22 @@ pub(crate) async fn run(session: &Session, args: PartitionArgs) -> Result<Exit, 
 
 /// The selected partitions, or all. If a topic does not exist, the error suggests similar names.
 async fn selected(admin: &Admin, selections: &[Selection]) -> Result<Vec<Partition>, CliError> {
-    let mut known = admin.whole_cluster().await?;
+    select(admin, admin.whole_cluster().await?, selections).await
+}
+
+/// Like [`selected`], as the controller has them. By a broker that is behind, a command could find nothing to do.
+async fn selected_for_change(
+    admin: &Admin,
+    selections: &[Selection],
+) -> Result<Vec<Partition>, CliError> {
+    select(admin, admin.newest_whole_cluster().await?, selections).await
+}
+
+async fn select(
+    admin: &Admin,
+    mut known: MetadataResponse,
+    selections: &[Selection],
+) -> Result<Vec<Partition>, CliError> {
     let hidden = known.topics.extract_if(.., |topic| is_hidden(&topic.name));
     let hidden: usize = hidden.map(|topic| topic.partitions.len()).sum();
     if hidden > 0 && selections.is_empty() {

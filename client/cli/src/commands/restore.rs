@@ -77,8 +77,8 @@ pub(crate) struct ClusterArgs {
 /// Restore a deleted topic, or a topic as it was at some time, from the bucket
 ///
 /// Records keep their offsets, and no existing topic is changed. Under its own name, a topic also gets
-/// its groups' offsets and queue progress back. With --at, it gets the settings of that time, and its
-/// retention is suspended until you set it again.
+/// its groups' offsets and queue progress back. With --at, it gets the settings of the last cut before
+/// that time, and its retention and compaction are suspended until you set them again.
 ///
 /// A topic that still exists is restored from a consistent cut. --at implies --latest, unless --consistent is
 /// given. The subjects TOPIC-key and TOPIC-value are imported with their ids, if this cluster lacks them.

@@ -139,7 +139,7 @@ impl Elected {
 
 pub(super) async fn transfer(session: &Session, args: TransferArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let mut chosen = super::selected(&admin, &args.partitions).await?;
+    let mut chosen = super::selected_for_change(&admin, &args.partitions).await?;
     chosen.retain(|it| it.metadata.leader != Some(args.to));
     if args.dry_run {
         let predicted = |it: &Partition| {
@@ -156,7 +156,7 @@ pub(super) async fn transfer(session: &Session, args: TransferArgs) -> Result<Ex
 
 pub(super) async fn elect(session: &Session, args: ElectArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let mut chosen = super::selected(&admin, &args.partitions).await?;
+    let mut chosen = super::selected_for_change(&admin, &args.partitions).await?;
     if args.unclean {
         return unclean::elect(session, &admin, chosen, &args).await;
     }

@@ -134,7 +134,7 @@ pub(super) async fn run(session: &Session, args: MoveArgs) -> Result<Exit, CliEr
     let destination = args.destination()?;
     let admin = session.admin().await?;
     let selections = args.selections();
-    let chosen = super::selected(&admin, &selections).await?;
+    let chosen = super::selected_for_change(&admin, &selections).await?;
     if args.cancel {
         return cancel(session, &admin, &chosen, args.consent).await;
     }
@@ -164,7 +164,7 @@ pub(super) async fn balance(session: &Session, args: BalanceArgs) -> Result<Exit
     let admin = session.admin().await?;
     let selections: Result<Vec<Selection>, _> =
         args.topics.iter().map(|name| name.parse::<Selection>()).collect();
-    let chosen = super::selected(&admin, &selections.map_err(CliError::usage)?).await?;
+    let chosen = super::selected_for_change(&admin, &selections.map_err(CliError::usage)?).await?;
     let sizes = moves::progress(&admin, &chosen).await?;
     let balanced = admin.plan_balance(args.topics).await?;
     balanced.notes.iter().for_each(output::note);
