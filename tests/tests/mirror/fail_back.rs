@@ -283,3 +283,33 @@ fn records_that_the_retention_here_has_given_up_block_no_fail_back() -> Result<(
         Ok(())
     })
 }
+
+#[test]
+fn a_fail_back_continues_a_last_batch_that_the_source_has_compacted() -> Result<()> {
+    with_pair(1, |east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        let write = |cli: &Cli, topic, lines: &str| {
+            cli.pipe(&["produce", topic, "-K", "=", "--quiet"], lines.as_bytes()).exits(0);
+        };
+        let compacted = ["--set", "segment_ms=1s", "--set", "cleanup_policy=compact"];
+        old.done(&[&["topic", "create", "thinned", "emptied"], &compacted[..]].concat());
+        write(&old, "thinned", "a=kept\nb=replaced\n");
+        write(&old, "emptied", "a=kept\n");
+        write(&old, "emptied", "b=replaced\n");
+        new.done(&["mirror", "start", "east"]);
+        new.done(&["mirror", "promote", "east"]);
+        for topic in ["thinned", "emptied"] {
+            eventually("a compaction", || {
+                write(&new, topic, "b=new\n");
+                Ok(!all(&new, topic).contains("replaced"))
+            })?;
+        }
+        let report = old.done(&["mirror", "failback", "west", "--yes", "-o", "json"]).json();
+        assert_eq!(report["replaced"].as_array().map(Vec::len), Some(0), "{report}");
+        for topic in ["thinned", "emptied"] {
+            let values = all(&old, topic);
+            assert!(values.starts_with("kept\n") && values.ends_with("new\n"), "{values}");
+        }
+        Ok(())
+    })
+}

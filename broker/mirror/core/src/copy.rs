@@ -323,9 +323,11 @@ impl PartitionCopy {
         let is_same = has_epoch
             || (!has_epochs && covers && theirs.crc == last.crc && origin(theirs) == origin(&last));
         let is_rewritten = |it: &BatchHeader| is_thinned(it) || it.delete_horizon().is_some();
-        let may_be_compacted = !covers
-            || theirs.record_count == 0
-            || (origin(theirs) == origin(&last) && (is_rewritten(theirs) || is_rewritten(&last)));
+        let is_removed = !covers || theirs.record_count == 0;
+        let may_be_thinned = !is_removed
+            && origin(theirs) == origin(&last)
+            && (is_rewritten(theirs) || is_rewritten(&last));
+        let may_be_compacted = is_removed || may_be_thinned;
         // The source was promoted at this very offset, so it had copied all of this log.
         let is_promotion = |it: &Batch| it.header.base_offset == self.position && is_barrier(it);
         if may_be_compacted && standing.complete_ms.is_none() && batches.iter().any(is_promotion) {
@@ -339,7 +341,10 @@ impl PartitionCopy {
                 && is_plain
                 && !may_be_compacted
                 && standing.tombstones_kept_ms.is_some());
-        if !is_same && (may_be_converted || (standing.is_anonymous && may_be_compacted)) {
+        let needs_records = may_be_converted
+            || (may_be_thinned && !has_epochs)
+            || (may_be_compacted && standing.is_anonymous);
+        if !is_same && needs_records {
             return Ok(self.is_accepted((theirs.base_offset, theirs.crc)));
         }
         if !is_same && (!may_be_compacted || (has_epochs && covers)) {

@@ -28,6 +28,8 @@ use crate::{Mirrors, fetch, findings::first_halted, log};
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a leader may take to get the last batch from the bucket.
 const DOWNLOAD_WAIT_MS: u32 = 4_000;
+/// Room for the barrier of the source's promotion, which identifies a last batch that compaction has changed.
+const BARRIER_BYTES: usize = 1 << 10;
 const UNINSPECTED: &str = "was not compared with the source, so its copy may stop";
 
 /// Partitions of this cluster, each with its leader at the source.
@@ -148,8 +150,9 @@ impl Check<'_> {
         };
         let mut copy = PartitionCopy::new(end, Some(last));
         wanted.offset = copy.fetch_offset(wanted.leader_epoch);
-        let fetched = fetch::one(&mut self.client, source_leader, &wanted, 1, deadline).await?;
-        let Some(Ok(fetched)) = fetched else { return Ok(None) };
+        let max_bytes = u32::try_from(last.batch_bytes + BARRIER_BYTES).unwrap_or(u32::MAX);
+        let fetching = fetch::one(&mut self.client, source_leader, &wanted, max_bytes, deadline);
+        let Some(Ok(fetched)) = fetching.await? else { return Ok(None) };
         let config = self.image.topic_by_id(id.topic_id).map(|topic| topic.config);
         let compacted = config.filter(|config| config.cleanup_policy.compact);
         let standing = Standing::new(None, compacted.map(|config| config.delete_retention_ms));

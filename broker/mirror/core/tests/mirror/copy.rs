@@ -262,3 +262,25 @@ fn the_barrier_at_its_end_matches_an_adopted_log_whose_last_batch_is_compacted_a
         assert_eq!(planned.err(), (!is_matched).then_some(Halt::Unmatched(1)));
     }
 }
+
+#[test]
+fn a_last_batch_that_the_source_has_thinned_is_compared_record_by_record() {
+    let whole = batch(0, 1, "ab");
+    let mut thinned = batch(0, 1, "a").to_vec();
+    // The last offset delta stays, as after a compaction.
+    thinned[23..27].copy_from_slice(&whole[23..27]);
+    for complete_ms in [None, Some(0)] {
+        let standing = Standing::new(complete_ms, Some(1_000_000));
+        let mut copy = PartitionCopy::new(2, Some(BatchHeader::parse(&whole).unwrap()));
+        let take = |copy: &mut PartitionCopy| {
+            copy.fetched(1, Fetched::new(0, 2, thinned.clone().into()), (0, 0), standing)
+        };
+        assert_eq!((take(&mut copy), copy.audit(2)), (Ok(None), Some(Audit::Records(Some(0)))));
+        let found = compare::Comparison { equal: 1, different: None, one_sided: Some(1) };
+        let other = compare::Comparison { different: Some(0), ..found };
+        assert_eq!(copy.clone().compared(other, standing), Err(Halt::Diverged(0)));
+        copy.compared(found, standing).unwrap();
+        assert_eq!(take(&mut copy), Ok(None));
+        assert_eq!((copy.is_verified_in(1), copy.unverified_at), (true, None));
+    }
+}
