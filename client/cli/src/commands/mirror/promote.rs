@@ -5,13 +5,16 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
-use tidemark_protocol::messages::{
-    ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic, MirrorWaiver, Permission,
-    PromotionOptions, RestoredWrites, Rule,
+use tidemark_protocol::{
+    messages::{
+        ChangeMirrorResponse, MirrorAction, MirrorStatus, MirrorTopic, MirrorWaiver, Permission,
+        PromotionOptions, RestoredWrites, Rule,
+    },
+    wildcard,
 };
 
 use super::{
-    RETRY_PAUSE, choose, explain, find, may_pass,
+    RETRY_PAUSE, choose, explain, find, look_up, may_pass,
     status::{Topic, lags},
     verdict::Verdict,
 };
@@ -223,6 +226,33 @@ fn describe_restored(rule: &Rule) -> String {
     format!("{verb} {:?} {operation} {resource} {:?}", rule.user, rule.name.clone() + star)
 }
 
+/// What became of a promotion whose response is missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Unknown,
+    /// The brokers complete it by themselves.
+    Begun,
+    Complete,
+}
+
+impl Stage {
+    /// `mirror` is `None` if it has ended.
+    fn of(mirror: Option<&MirrorStatus>, patterns: &[String]) -> Self {
+        let Some(mirror) = mirror else { return Self::Complete };
+        let is_chosen = |topic: &&MirrorTopic| {
+            patterns.is_empty() || patterns.iter().any(|it| wildcard::matches(it, &topic.name))
+        };
+        let left: Vec<_> = mirror.topics.iter().filter(is_chosen).collect();
+        if left.iter().any(|it| it.is_promoting) {
+            Self::Begun
+        } else if left.is_empty() && !patterns.is_empty() && mirror.unlisted_topics == 0 {
+            Self::Complete
+        } else {
+            Self::Unknown
+        }
+    }
+}
+
 /// Repeats the request until nothing blocks it, a blocker needs the operator, or time is up. `None`: the topics were promoted, but
 /// the response was lost.
 async fn attempt(
@@ -234,7 +264,10 @@ async fn attempt(
 ) -> Result<Option<ChangeMirrorResponse>, CliError> {
     let deadline = Instant::now() + session.timeout.unwrap_or(DRAIN_TIME);
     let (waiting, mut is_unsure) = (progress::Status::new(), false);
-    let is_done = |mirrors: Vec<MirrorStatus>| !mirrors.iter().any(|it| it.name == name);
+    let stage = async || match look_up(admin, name).await {
+        Ok(mirror) => Stage::of(mirror.as_ref(), &options.topics),
+        Err(_) => Stage::Unknown,
+    };
     loop {
         match admin.change_mirror(name, MirrorAction::PromoteWith(options.clone()), waivers).await {
             Ok(response) if response.needs_operator => return Ok(Some(response)),
@@ -242,18 +275,28 @@ async fn attempt(
                 Some(blocker) if Instant::now() < deadline => waiting.show(blocker.clone()),
                 _ => return Ok(Some(response)),
             },
-            Err(_) if is_unsure && admin.describe_mirrors().await.is_ok_and(is_done) => {
-                return Ok(None);
+            Err(error) => {
+                is_unsure |= may_pass(&error);
+                match if is_unsure { stage().await } else { Stage::Unknown } {
+                    Stage::Complete => return Ok(None),
+                    _ if may_pass(&error) && Instant::now() < deadline => {
+                        waiting.show(error.to_string());
+                    }
+                    Stage::Begun => return Err(unfinished()),
+                    Stage::Unknown => return Err(explain(error)),
+                }
             }
-            Err(error) if may_pass(&error) && Instant::now() < deadline => {
-                is_unsure = true;
-                waiting.show(error.to_string());
-            }
-            Err(error) => return Err(explain(error)),
         }
         // Polls, because no event tells when the source is quiet.
         tokio::time::sleep(RETRY_PAUSE).await;
     }
+}
+
+fn unfinished() -> CliError {
+    let message =
+        "the promotion has begun, and completes by itself once all its partitions can commit";
+    CliError::new(Exit::Timeout, message)
+        .with_hint("see `tidemark cluster health`, and run the command again to wait for the end")
 }
 
 /// Has the broker make the checks of a promotion.
@@ -316,4 +359,27 @@ pub(super) async fn run(
     let report = promote(session, admin, mirror, &options, &waivers).await?;
     session.output.print(&report)?;
     Ok(report.exit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_tells_how_far_a_promotion_without_a_response_has_come() {
+        let mut mirror = MirrorStatus::default();
+        for (name, is_promoting) in [("orders", true), ("logs", false)] {
+            let mut topic = MirrorTopic::default();
+            (topic.name, topic.is_promoting) = (name.to_owned(), is_promoting);
+            mirror.topics.push(topic);
+        }
+        let stage = |mirror: &MirrorStatus, name: &str| Stage::of(Some(mirror), &[name.to_owned()]);
+        assert_eq!(stage(&mirror, "ord*"), Stage::Begun);
+        assert_eq!(stage(&mirror, "logs"), Stage::Unknown);
+        assert_eq!(stage(&mirror, "promoted"), Stage::Complete);
+        mirror.unlisted_topics = 1;
+        assert_eq!(stage(&mirror, "promoted"), Stage::Unknown);
+        assert_eq!(Stage::of(Some(&MirrorStatus::default()), &[]), Stage::Unknown);
+        assert_eq!(Stage::of(None, &[]), Stage::Complete);
+    }
 }
