@@ -166,9 +166,7 @@ impl Client {
             self.turn += 1;
             if refused.contains(&address) || refused.len() == ATTEMPTS_MAX {
                 let (host, port) = address;
-                return Err(format!(
-                    "the metadata of {host}:{port} may be outdated: {why}; stop the broker that is cut off"
-                ));
+                return Err(format!("cannot trust the metadata of {host}:{port}: {why}"));
             }
             refused.push(address);
             self.candidates = cluster.brokers.into_values().collect();

@@ -33,6 +33,14 @@ struct Membership {
     epochs: BTreeMap<TopicPartition, i32>,
 }
 
+/// What a witness with another list of brokers shows about a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Contradiction {
+    Outdated,
+    /// One of the two lists is outdated.
+    Undecided,
+}
+
 impl Membership {
     fn of(cluster: &SourceCluster) -> Self {
         let topics = cluster.topics.values().filter_map(|it| Some((it.id?, &it.partitions)));
@@ -53,8 +61,9 @@ impl Membership {
 
     /// A witness that is not listed may be the one that is cut off, so it needs later epochs. But two
     /// lists without a common broker contradict each other, because nothing decides between them.
-    fn is_contradicted_by(&self, witness: &Self, is_listed: bool) -> bool {
-        match self.compare(witness) {
+    fn contradiction(&self, witness: &Self, is_listed: bool) -> Option<Contradiction> {
+        let age = self.compare(witness);
+        let is_contradicted = match age {
             Ordering::Less => self.brokers != witness.brokers,
             Ordering::Equal if is_listed => {
                 self.brokers.iter().any(|(id, it)| witness.brokers.get(id) != Some(it))
@@ -64,7 +73,9 @@ impl Membership {
                     && !self.brokers.keys().any(|id| witness.brokers.contains_key(id))
             }
             Ordering::Greater => false,
-        }
+        };
+        let kind = if age.is_lt() { Contradiction::Outdated } else { Contradiction::Undecided };
+        is_contradicted.then_some(kind)
     }
 }
 
@@ -83,7 +94,8 @@ impl Origin {
             Some(Ordering::Greater) => Ok(()),
             Some(Ordering::Equal) | None => self.ask_witnesses(node, next, &[]).await,
             Some(Ordering::Less) => Err(format!(
-                "the source has had later leaders (if it was restored, restart broker {} here)",
+                "the source has had later leaders; stop the broker that lacks them or, if the source was \
+                 restored, restart broker {} here",
                 node.id
             )),
         }
@@ -119,9 +131,14 @@ impl Origin {
         let mut connection = timeout(WITNESS_TIMEOUT, greeting).await.ok()??;
         let witness = Membership::of(&connection.call(Metadata::ALL).await.ok()?);
         let is_listed = cluster.brokers.values().any(|it| it == address);
-        let is_contradicted = Membership::of(cluster).is_contradicted_by(&witness, is_listed);
         let (host, port) = address;
-        is_contradicted.then(|| format!("the source's broker at {host}:{port} lists other brokers"))
+        let why = match Membership::of(cluster).contradiction(&witness, is_listed)? {
+            Contradiction::Outdated => "has later leaders; stop the broker that lacks them",
+            Contradiction::Undecided => {
+                "either may be the one that is cut off; find out at the source which is fenced, and stop it"
+            }
+        };
+        Some(format!("the source's broker at {host}:{port} lists other brokers, and {why}"))
     }
 }
 
@@ -142,27 +159,30 @@ mod tests {
     #[test]
     fn of_two_brokers_that_list_only_themselves_the_later_leader_is_believed() {
         let (replaced, current) = (view(&[2], 1), view(&[1], 3));
-        assert!(replaced.is_contradicted_by(&current, false));
-        assert!(!current.is_contradicted_by(&replaced, false));
+        assert_eq!(replaced.contradiction(&current, false), Some(Contradiction::Outdated));
+        assert_eq!(current.contradiction(&replaced, false), None);
     }
 
     #[test]
     fn neither_of_two_separate_lists_is_believed_without_later_epochs() {
-        assert!(view(&[1], 1).is_contradicted_by(&view(&[2], 1), false));
+        assert_eq!(
+            view(&[1], 1).contradiction(&view(&[2], 1), false),
+            Some(Contradiction::Undecided)
+        );
     }
 
     #[test]
     fn a_broker_whose_id_was_given_to_another_is_contradicted() {
         let (replaced, mut current) = (view(&[1, 2], 1), view(&[1, 2], 1));
         current.brokers.insert(2, ("new".to_owned(), 1));
-        assert!(replaced.is_contradicted_by(&current, true));
-        assert!(!current.is_contradicted_by(&replaced, false));
+        assert_eq!(replaced.contradiction(&current, true), Some(Contradiction::Undecided));
+        assert_eq!(current.contradiction(&replaced, false), None);
     }
 
     #[test]
     fn a_fenced_broker_that_led_nothing_is_contradicted_but_cannot_object() {
         let (fenced, current) = (view(&[1, 2, 3], 1), view(&[1, 2, 4], 1));
-        assert!(fenced.is_contradicted_by(&current, true));
-        assert!(!current.is_contradicted_by(&fenced, false));
+        assert_eq!(fenced.contradiction(&current, true), Some(Contradiction::Undecided));
+        assert_eq!(current.contradiction(&fenced, false), None);
     }
 }
