@@ -301,10 +301,8 @@ impl Check<'_> {
         let names: Vec<_> = self.topics.keys().cloned().collect();
         for (name, configs) in topics::describe(&mut self.client, &names).await? {
             let checked = configs.and_then(|configs| {
-                Ok((
-                    topics::mirrored_settings(self.mirrors, &self.image, &name, &configs)?,
-                    configs,
-                ))
+                let own_id = &self.mirrors.node.cluster_id;
+                Ok((topics::mirrored_settings(own_id, &self.image, &name, &configs)?, configs))
             });
             let Ok((given, configs)) = checked.map_err(|it| self.findings.push(it)) else {
                 continue;

@@ -2,7 +2,9 @@
 
 pub(crate) mod listing;
 pub(crate) mod log_starts;
+mod reading;
 pub(crate) mod removed;
+mod wait;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,12 +14,9 @@ use std::{
 
 use futures_util::future::{join_all, try_join_all};
 use tidemark_controller::{Image, MirrorPhase, names::quote};
-use tidemark_coordinator::{
-    groups::{GroupResponse, MirrorOffsets},
-    limits::{GROUP_NAME_BYTES_MAX, OFFSET_METADATA_BYTES_MAX},
-};
+use tidemark_coordinator::groups::{GroupResponse, MirrorOffsets};
 use tidemark_mirror_core::{
-    kafka::{GroupOffset, Limit, ListGroups, OffsetFetch, SourceGroup, Wanted, code},
+    kafka::{Limit, ListGroups, OffsetFetch, Wanted, code},
     rights::Right,
     verdict::{Finding, Kind},
 };
@@ -34,20 +33,21 @@ use tidemark_protocol::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
+pub(crate) use self::{reading::Reading, wait::Wait};
+use self::{
+    reading::{Commits, Keys, Unread, capped},
+    wait::Backlog,
+};
 use crate::{
     Mirrors,
     client::{Client, copied_partitions},
-    connection::{PIPELINED_MAX, error_name},
+    connection::PIPELINED_MAX,
     lock,
     progress::gather,
     some_of,
     supervisor::supervisor,
 };
 
-/// How long offsets wait for the records that the source had when they were read.
-const RECORDS_TIMEOUT: Duration = Duration::from_mins(1);
-/// A longer wait for a transaction is reported.
-const REPORTED_WAIT: Duration = Duration::from_secs(5);
 const RECORDS_PAUSE: Duration = Duration::from_millis(200);
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(10);
 /// The size of one request to a coordinator, and of an offset in it without its metadata.
@@ -55,29 +55,6 @@ const REQUEST_BYTES: usize = 300 << 10;
 const OFFSET_BYTES: usize = 40;
 /// Most offsets of one reading, at about 100 bytes each.
 const READING_BYTES_MAX: usize = 256 << 20;
-const CHOOSE_GROUPS: &str = "choose the mirror's groups with --groups or --exclude-groups";
-
-/// The offsets of the source's groups in some partitions.
-pub(super) struct Reading<K> {
-    number: u64,
-    pub(super) groups: BTreeMap<String, Vec<(K, GroupOffset)>>,
-    /// Those that have members at the source.
-    pub(super) active: BTreeSet<String>,
-    /// What keeps offsets from being copied.
-    pub(super) problems: Vec<Finding>,
-    /// Copied offsets that the source no longer has.
-    removed: Vec<(String, TopicPartition)>,
-}
-
-/// How group offsets wait for records.
-#[derive(Debug, Default)]
-pub(super) struct Wait {
-    /// The duration of the last wait.
-    pub(super) took: Duration,
-    pub(super) warning: Option<String>,
-    /// The first offsets of transactions that have outlasted a wait, and get no other.
-    overdue: BTreeMap<TopicPartition, Offset>,
-}
 
 pub(super) async fn read<K: Clone>(
     mirrors: &Mirrors,
@@ -86,13 +63,11 @@ pub(super) async fn read<K: Clone>(
     patterns: &GroupPatterns,
     requires_stable: bool,
 ) -> Result<Reading<K>, String> {
-    let mut keys: BTreeMap<&str, BTreeMap<u32, &K>> = BTreeMap::new();
+    let mut keys = Keys::new();
     for (key, _, wanted) in partitions {
         keys.entry(&wanted.topic).or_default().insert(wanted.partition, key);
     }
-    let number = mirrors.readings.fetch_add(1, Ordering::Relaxed);
-    let (groups, active, problems, removed) = Default::default();
-    let mut reading = Reading { number, groups, active, problems, removed };
+    let mut reading = Reading::new(mirrors.readings.fetch_add(1, Ordering::Relaxed));
     let (mut failed, mut bytes) = (BTreeMap::<Unread, BTreeSet<String>>::new(), 0);
     let mut answered = BTreeSet::new();
     for broker in client.brokers() {
@@ -127,83 +102,6 @@ pub(super) async fn read<K: Clone>(
     Ok(reading)
 }
 
-/// Why the offsets of a group are not copied.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Unread {
-    /// With Kafka's error code.
-    Refused(i16),
-    TooLong,
-}
-
-impl Unread {
-    fn finding(self, groups: BTreeSet<String>) -> Finding {
-        let (kind, why) = match self {
-            Self::Refused(code::GROUP_AUTHORIZATION_FAILED) => (
-                Kind::GroupUncopyable,
-                format!("grant the ACL `Describe` at the source, or {CHOOSE_GROUPS}"),
-            ),
-            Self::Refused(code::UNSTABLE_OFFSET_COMMIT) => {
-                (Kind::Behind, "a transaction with offsets is open".to_owned())
-            }
-            Self::Refused(error) => {
-                (Kind::Behind, format!("the source returned {}", error_name(error)))
-            }
-            Self::TooLong => (
-                Kind::GroupUncopyable,
-                format!(
-                    "ids have 1 to {GROUP_NAME_BYTES_MAX} bytes here, and metadata at most \
-                 {OFFSET_METADATA_BYTES_MAX}; {CHOOSE_GROUPS}"
-                ),
-            ),
-        };
-        kind.of_mirror(format!("the offsets of group {} are not copied: {why}", some_of(groups)))
-    }
-}
-
-impl<K: Clone> Reading<K> {
-    pub(super) fn members_warning(&self) -> Option<Finding> {
-        (!self.active.is_empty()).then(|| {
-            let groups = some_of(&self.active);
-            Kind::Caveat.of_mirror(format!(
-                "group {groups} has members at the source; what they commit after the promotion \
-                 is not copied"
-            ))
-        })
-    }
-
-    /// Returns the size of what it has added.
-    fn add(
-        &mut self,
-        group: &SourceGroup,
-        topics: Result<Vec<(String, Vec<GroupOffset>)>, i16>,
-        keys: &BTreeMap<&str, BTreeMap<u32, &K>>,
-    ) -> Result<usize, Unread> {
-        let mut offsets = Vec::new();
-        for (topic, partitions) in topics.map_err(Unread::Refused)? {
-            let Some(keys) = keys.get(topic.as_str()) else { continue };
-            for one in partitions {
-                let Some(key) = keys.get(&one.partition) else { continue };
-                if one.error != 0 {
-                    return Err(Unread::Refused(one.error));
-                }
-                offsets.extend(one.offset.is_some().then(|| (K::clone(key), one)));
-            }
-        }
-        if offsets.is_empty() {
-            return Ok(0);
-        }
-        let has_long_metadata =
-            offsets.iter().any(|(_, it)| it.metadata.len() > OFFSET_METADATA_BYTES_MAX);
-        if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.name.len()) || has_long_metadata {
-            return Err(Unread::TooLong);
-        }
-        let bytes = offsets.iter().map(|(_, it)| 2 * OFFSET_BYTES + it.metadata.len()).sum();
-        self.active.extend(group.has_members.then(|| quote(&group.name)));
-        self.groups.insert(group.name.clone(), offsets);
-        Ok(bytes)
-    }
-}
-
 /// One round. Offsets are stored once the copy has decided all records that the source had when they
 /// were read, so that an application's input position is never ahead of its output.
 pub(super) async fn copy(
@@ -232,8 +130,7 @@ pub(super) async fn copy(
     Ok(findings)
 }
 
-/// Waits until the copy is decided up to these ends, or for a minute. Nothing tells whose output an open
-/// transaction is, so all groups wait for it.
+/// Waits until the copy is decided up to these ends, or for a minute.
 async fn await_records(
     mirrors: &Mirrors,
     name: &str,
@@ -242,68 +139,19 @@ async fn await_records(
     let (began, state) = (Instant::now(), mirrors.state(name));
     loop {
         let progress = gather(mirrors, name).await.partitions;
-        let (image, mut is_behind, mut open) = (mirrors.node.image(), false, BTreeMap::new());
-        for (id, end) in ends {
-            let is_copied = image.mirrored(id.topic_id).is_some() && image.halted(*id).is_none();
-            match progress.get(id) {
-                _ if !is_copied => {}
-                Some(it) if it.last_stable_offset >= *end => {}
-                Some(it) if it.high_watermark >= *end => {
-                    open.insert(*id, it.last_stable_offset);
-                }
-                _ => is_behind = true,
-            }
-        }
-        let places = some_of(open.keys().filter_map(|id| {
+        let image = mirrors.node.image();
+        let copied = ends.iter().filter(|(id, _)| {
+            image.mirrored(id.topic_id).is_some() && image.halted(**id).is_none()
+        });
+        let backlog = Backlog::of(copied, &progress);
+        let name = |id: &TopicPartition| {
             Some(format!("{}/{}", image.topic_by_id(id.topic_id)?.name, id.partition))
-        }));
-        let is_over = {
-            let wait = &mut lock(&state.report).offsets_wait;
-            let has_new = open.iter().any(|(id, first)| wait.overdue.get(id) != Some(first));
-            wait.took = began.elapsed();
-            let is_over = (!is_behind && !has_new) || wait.took >= RECORDS_TIMEOUT;
-            let ahead = "so group offsets may be ahead of their applications' output";
-            if is_over {
-                wait.warning = match (is_behind, open.is_empty()) {
-                    (true, _) => Some(format!("the copy is over a minute behind, {ahead}")),
-                    (false, false) => Some(format!(
-                        "a transaction in {places} has been open for over a minute, {ahead}"
-                    )),
-                    (false, true) => None,
-                };
-                wait.overdue = open;
-            } else if has_new && wait.took >= REPORTED_WAIT {
-                wait.warning = Some(format!(
-                    "the offsets of all groups wait up to a minute for a transaction in {places}"
-                ));
-            }
-            is_over
         };
-        if is_over {
+        if lock(&state.report).offsets_wait.is_over(backlog, began.elapsed(), name) {
             return progress;
         }
         sleep(RECORDS_PAUSE).await;
     }
-}
-
-/// Offsets by group.
-type Commits = BTreeMap<String, Vec<OffsetToCommit>>;
-
-/// The offsets to store. None makes a group skip records: each is at most at the high watermark of a copy
-/// that is known to continue the source.
-fn capped(
-    groups: BTreeMap<String, Vec<(TopicPartition, GroupOffset)>>,
-    progress: &BTreeMap<TopicPartition, CopyProgress>,
-) -> Commits {
-    let cap = |(partition, one): (TopicPartition, GroupOffset)| {
-        let progress = progress.get(&partition).filter(|it| it.is_following)?;
-        let offset = one.offset?.min(progress.high_watermark);
-        Some(OffsetToCommit { partition, offset, leader_epoch: None, metadata: one.metadata })
-    };
-    groups
-        .into_iter()
-        .map(|(group, all)| (group, all.into_iter().filter_map(cap).collect()))
-        .collect()
 }
 
 /// Stores a reading. Returns a warning if groups have their own offsets.
@@ -486,35 +334,4 @@ pub(crate) async fn receive(
     };
     let late = |_| Err(Failure::new(ErrorCode::Timeout, "a group coordinator has not responded"));
     timeout(COORDINATOR_TIMEOUT, storing).await.unwrap_or_else(late)
-}
-
-#[cfg(test)]
-mod tests {
-    use tidemark_protocol::TopicId;
-
-    use super::*;
-
-    #[test]
-    fn no_offset_is_stored_beyond_the_copy_or_in_one_that_may_have_diverged() {
-        let id = |partition| TopicPartition { topic_id: TopicId([1; 16]), partition };
-        let read = |partition, offset| {
-            (id(partition), GroupOffset { partition, offset, metadata: String::new(), error: 0 })
-        };
-        let copy = |partition, is_following| {
-            let mut progress = CopyProgress::default();
-            (progress.high_watermark, progress.is_following) = (10, is_following);
-            (id(partition), progress)
-        };
-        let progress = [copy(0, true), copy(1, true), copy(2, false), copy(3, true)].into();
-        let offsets = vec![
-            read(0, Some(7)),
-            read(1, Some(12)),
-            read(2, Some(7)),
-            read(3, None),
-            read(4, Some(7)),
-        ];
-        let stored = capped([("billing".to_owned(), offsets)].into(), &progress);
-        let stored: Vec<_> = stored["billing"].iter().map(|it| (it.partition, it.offset)).collect();
-        assert_eq!(stored, [(id(0), 7), (id(1), 10)]);
-    }
 }

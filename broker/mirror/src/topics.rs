@@ -1,28 +1,28 @@
 //! Keeps a mirror's topics, their settings and their partition counts like those of the source.
 
+mod plan;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::{StreamExt as _, stream};
 use tidemark_controller::{
-    ChangeMirror, CreateTopic, FollowTopic, Image, MirrorPhase, SourceSetting,
-    mirror_facts::FactChange, settings, settings_of_copy,
+    ChangeMirror, Image, MirrorPhase, SourceSetting, mirror_facts::FactChange,
 };
 use tidemark_mirror_core::{
     kafka::{Config, DescribeConfigs, SourceCluster, SourceTopic, code},
     rights::Right,
     verdict::{Finding, Kind},
 };
-use tidemark_node::{Node, TIMEOUT_MS_MAX};
+use tidemark_node::TIMEOUT_MS_MAX;
 use tidemark_protocol::{
-    Failure, TopicId, TopicPartition,
-    ids::AUDIT_TOPIC_ALIAS,
-    is_internal_topic,
-    messages::{MirrorConfig, TopicSettings},
+    TopicId, TopicPartition, ids::AUDIT_TOPIC_ALIAS, is_internal_topic, messages::MirrorConfig,
     wildcard,
 };
 
+pub(crate) use self::plan::mirrored_settings;
+use self::plan::{Alteration, Identity, Planner, Step};
 use crate::{
-    COPY_OF, Mirrors,
+    Mirrors,
     client::{Client, DESCRIBED_MAX},
     connection::error_name,
     progress::gather,
@@ -106,31 +106,6 @@ pub(super) async fn describe(
 pub(super) fn source_settings(configs: &[Config]) -> Vec<SourceSetting<'_>> {
     let known = configs.iter().filter_map(|it| Some((it, it.value.as_deref()?)));
     known.map(|(it, value)| (it.name.as_str(), value, it.is_default)).collect()
-}
-
-/// The settings that a source's topic inherits and that have a default here.
-fn inherited(image: &Image, configs: &[Config]) -> Vec<String> {
-    let configs = configs.iter().filter(|it| it.is_inherited || it.is_default);
-    let known = configs.filter_map(|it| Some(settings::find(&it.name).ok()?.name));
-    known.filter(|it| image.topic_defaults().get(it).is_some()).map(str::to_owned).collect()
-}
-
-/// The settings for the copy of a topic, or why it cannot be copied.
-pub(super) fn mirrored_settings(
-    mirrors: &Mirrors,
-    image: &Image,
-    name: &str,
-    configs: &[Config],
-) -> Result<TopicSettings, Finding> {
-    let source = source_settings(configs);
-    if source.iter().any(|(name, value, _)| *name == COPY_OF && *value == mirrors.node.cluster_id) {
-        let why =
-            "the source still mirrors it from this cluster; promote it there first, or exclude it";
-        return Err(Kind::Uncopyable.of_topic(name, why));
-    }
-    let local = image.topic(name).map(|topic| &topic.given);
-    settings_of_copy(&source, local)
-        .map_err(|failure| Kind::Uncopyable.of_topic(name, failure.message))
 }
 
 /// Why a copy is missing from the source's metadata.
@@ -227,11 +202,6 @@ pub(super) fn is_promoted(image: &Image, mirror: &str, name: &str) -> bool {
         || image.is_deleted_after_promotion(mirror, name)
 }
 
-fn refused(topic: &str, failure: Failure) -> Finding {
-    let kind = if failure.code.is_retriable() { Kind::Unavailable } else { Kind::Uncopyable };
-    kind.naming(topic, failure.message)
-}
-
 /// Creates and changes topics as the client's metadata says. One that fails does not stop the others.
 pub(super) async fn follow(
     mirrors: &Mirrors,
@@ -242,31 +212,27 @@ pub(super) async fn follow(
     mirrors.node.await_formed(TIMEOUT_MS_MAX).await.map_err(|failure| failure.message)?;
     let (node, image, cluster) = (&mirrors.node, mirrors.node.image(), Arc::clone(&client.cluster));
     let config = &image.require_mirror(mirror).map_err(|failure| failure.message)?.config;
-    let (topics, adopts) =
-        (followed(&image, mirror, (&cluster, config), pass), pass == Pass::Adopt);
+    let topics = followed(&image, mirror, (&cluster, config), pass);
     let names: Vec<_> = topics.keys().copied().cloned().collect();
     let mut described = describe(client, &names).await?;
+    let planner = Planner {
+        image: &image,
+        own_id: &node.cluster_id,
+        mirror,
+        adopts: pass == Pass::Adopt,
+        replication_factor: node.default_replicas(),
+        now_ms: node.clock.wall_ms(),
+    };
     let (mut findings, mut changes, mut altered) = (Vec::new(), Vec::new(), BTreeMap::new());
     for (name, source) in topics {
         let Some(configs) = described.remove(&**name) else { continue };
-        let inherited = inherited(&image, configs.as_deref().unwrap_or_default());
-        let given = configs.and_then(|it| mirrored_settings(mirrors, &image, name, &it));
-        let Ok(given) = given.map_err(|finding| findings.push(finding)) else { continue };
-        let state = image.topic(name).and_then(|topic| image.mirrored(topic.id));
-        // The source has been upgraded to a version with topic ids.
-        let source_id = source.id.filter(|_| state.is_none_or(|state| state.source_id.is_some()));
-        let topic = new_copy(node, name, source, given.clone());
-        let mut follow =
-            FollowTopic::new(mirror.to_owned(), (topic, source_id), adopts, node.clock.wall_ms());
-        follow.inherited = inherited;
-        let change = ChangeMirror::Follow(follow);
-        match image.has_mirror_change(&change) {
-            Ok(true) => {}
-            Ok(false) if state.is_some() => {
-                altered.insert(Arc::clone(name), Alteration { given, change });
-            }
-            Ok(false) => changes.push((Arc::clone(name), change)),
-            Err(failure) => findings.push(refused(name, failure)),
+        let id = TopicId(node.tasks.random_id().into_bytes());
+        let identity = Identity { id, seed: node.tasks.random_seed() };
+        match configs.and_then(|configs| planner.step(name, source, &configs, identity)) {
+            Ok(Step::Keep) => {}
+            Ok(Step::Begin(change)) => changes.push((Arc::clone(name), change)),
+            Ok(Step::Alter(alteration)) => drop(altered.insert(Arc::clone(name), alteration)),
+            Err(finding) => findings.push(finding),
         }
     }
     let created: Vec<_> = changes.iter().map(|(name, _)| Arc::clone(name)).collect();
@@ -310,26 +276,6 @@ async fn note_epochs(
     Ok(())
 }
 
-fn new_copy(node: &Node, name: &str, source: &SourceTopic, given: TopicSettings) -> CreateTopic {
-    CreateTopic {
-        name: name.to_owned(),
-        id: TopicId(node.tasks.random_id().into_bytes()),
-        partitions: source.partitions.len().try_into().unwrap_or(u32::MAX),
-        replication_factor: node.default_replicas(),
-        settings: settings::understood(&given),
-        seed: node.tasks.random_seed(),
-        validate_only: false,
-        given: Some(given),
-        replicas: Vec::new(),
-    }
-}
-
-/// A change of an existing copy, and the settings that it gives it.
-struct Alteration {
-    given: TopicSettings,
-    change: ChangeMirror,
-}
-
 /// An outdated broker may still have a topic that was deleted at the source, and then here.
 async fn confirm_existence(client: &mut Client, names: &[Arc<str>]) -> Result<(), String> {
     if names.is_empty() {
@@ -354,7 +300,8 @@ async fn confirm_settings(
     let has_same = async |mut client: Client| {
         let described = describe(&mut client, &names).await?;
         let given = |name: &str| {
-            mirrored_settings(mirrors, image, name, described.get(name)?.as_ref().ok()?).ok()
+            let configs = described.get(name)?.as_ref().ok()?;
+            mirrored_settings(&mirrors.node.cluster_id, image, name, configs).ok()
         };
         Ok(altered.iter().all(|(name, it)| given(name).as_ref() == Some(&it.given)))
     };

@@ -113,17 +113,6 @@ pub struct FollowTopic {
     pub inherited: Vec<String>,
 }
 
-impl FollowTopic {
-    pub fn new(
-        mirror: String,
-        (topic, source_id): (CreateTopic, Option<TopicId>),
-        adopts: bool,
-        now_ms: TimestampMs,
-    ) -> Self {
-        Self { mirror, topic, source_id, adopts, now_ms, inherited: Vec::new() }
-    }
-}
-
 fn refusal(message: String) -> Failure {
     Failure::new(ErrorCode::InvalidRequest, message)
 }

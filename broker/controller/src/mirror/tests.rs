@@ -120,7 +120,14 @@ impl Standby {
             given: Some(TopicSettings::new()),
             replicas: Vec::new(),
         };
-        let follow = FollowTopic::new(EAST.to_owned(), (topic, None), adopts, self.now_ms);
+        let follow = FollowTopic {
+            mirror: EAST.to_owned(),
+            topic,
+            source_id: None,
+            adopts,
+            now_ms: self.now_ms,
+            inherited: Vec::new(),
+        };
         self.change(&ChangeMirror::Follow(follow));
     }
 

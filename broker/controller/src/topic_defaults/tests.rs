@@ -152,9 +152,14 @@ impl Cluster {
                 now_ms: 0,
             });
         }
-        let mut follow =
-            FollowTopic::new(EAST.into(), (self.topic(name, effective), None), false, 0);
-        follow.inherited = inherited.iter().map(|name| (*name).to_owned()).collect();
+        let follow = FollowTopic {
+            mirror: EAST.into(),
+            topic: self.topic(name, effective),
+            source_id: None,
+            adopts: false,
+            now_ms: 0,
+            inherited: inherited.iter().map(|name| (*name).to_owned()).collect(),
+        };
         self.mirror(&ChangeMirror::Follow(follow));
     }
 
