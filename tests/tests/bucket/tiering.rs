@@ -167,6 +167,7 @@ fn a_leader_without_the_bucket_refuses_to_trim_offloaded_records() -> Result<()>
         let trim = run(&cli, "topic trim orders --before 10 --yes");
         assert!(!trim.is_done(), "{}", trim.text());
         trim.says(&["bucket_url"]);
+        assert_eq!(trim.text(), "", "it cannot know a log start");
         assert!(run(&cli, "topic describe orders").text().contains("has no `bucket_url`"));
         Ok(())
     })

@@ -17,6 +17,9 @@ use crate::{
     session::{self, Session},
 };
 
+/// The errors that a leader returns before it deletes anything.
+const REFUSALS: [ErrorCode; 3] =
+    [ErrorCode::InvalidConfig, ErrorCode::InvalidRequest, ErrorCode::NotAuthorized];
 const UNCONFIRMED_HINT: &str = "the records may be deleted already, but a replica or the bucket has not \
     confirmed it; see `tidemark topic describe`, `tidemark cluster health` and `tidemark bucket status`";
 
@@ -80,6 +83,9 @@ struct Cut {
     trimmed: bool,
     /// The request has failed, but a leader deletes before it waits for its followers and the bucket.
     unconfirmed: bool,
+    /// The leader has deleted nothing, and its error says why.
+    #[serde(skip)]
+    is_refused: bool,
 }
 
 impl Report for Trimmed {
@@ -139,8 +145,12 @@ pub(super) async fn run(session: &Session, args: TrimArgs) -> Result<Exit, CliEr
     if !args.consent.dry_run {
         errors = carry_out(&admin, &args, &mut report.partitions).await?;
     }
-    session.output.print(&report)?;
     let done = report.partitions.len() - errors.len();
+    // A leader that lacks the bucket does not know where the log starts.
+    report.partitions.retain(|cut| !cut.is_refused);
+    if !report.partitions.is_empty() {
+        session.output.print(&report)?;
+    }
     super::conclude(done, &errors)
 }
 
@@ -214,7 +224,8 @@ async fn carry_out(
                 cut.trimmed = cut.records > 0;
             }
             Err(error) => {
-                cut.unconfirmed = true;
+                cut.is_refused = error.code().is_some_and(|code| REFUSALS.contains(&code));
+                cut.unconfirmed = !cut.is_refused;
                 let error = CliError::from(error).context(format!("partition {}", cut.partition));
                 let is_open = error.exit == Exit::Timeout;
                 errors.push(if is_open { error.with_hint(UNCONFIRMED_HINT) } else { error });
@@ -238,6 +249,7 @@ fn cut(log: &super::Extent, point: Point, time: Option<Offset>) -> Cut {
         size_bytes_estimate: u64::try_from(share).unwrap_or(u64::MAX),
         trimmed: false,
         unconfirmed: false,
+        is_refused: false,
     }
 }
 
