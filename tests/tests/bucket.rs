@@ -3,6 +3,7 @@
 mod commands;
 mod consistent;
 mod copies;
+mod crossing;
 mod cut;
 mod damage;
 mod deletion;
