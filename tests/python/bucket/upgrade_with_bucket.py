@@ -1,4 +1,6 @@
-"""A cluster of the previous release with a `file://` bucket is restored, upgraded, lost and restored again. Ends with `ok`.
+"""A cluster of the previous release with a `file://` bucket is restored, upgraded, rolled back, upgraded, lost and restored.
+
+It ends with `ok`.
 
     python3 tests/python/bucket/upgrade_with_bucket.py target/release PREVIOUS/tidemarkd --level 3
 
@@ -251,12 +253,12 @@ def copy_bucket(cluster: Cluster, bucket: Path, copy: Path) -> None:
         process.send_signal(signal.SIGCONT)
 
 
-def upgrade(cluster: Cluster, programs: Path, tiered: Stream) -> None:
-    """As the manual says. After each node, records that were written since its restart must be offloaded."""
+def restart_with(cluster: Cluster, programs: Path, tiered: Stream, *, controller_first: bool) -> None:
+    """One node at a time. After each node, records that were written since its restart must be offloaded."""
     controller = json.loads(cluster.cli("cluster", "quorum", "-o", "json"))["leader"]
     cluster.site.programs = programs
     with writing(cluster, tiered.write):
-        for node in sorted(cluster.ports, key=lambda it: it == controller):
+        for node in sorted(cluster.ports, key=lambda it: (it == controller) != controller_first):
             process = cluster.processes.pop(node)
             process.terminate()
             assert process.wait(PATIENCE_S) == 0, f"node {node} has not stopped gracefully"
@@ -300,11 +302,15 @@ def feature_level(cluster: Cluster) -> int:
     return int(json.loads(cluster.cli("cluster", "info", "-o", "json"))["feature_level"])
 
 
-def lose(cluster: Cluster) -> None:
-    """Once a consistent cut has everything."""
+def await_cut(cluster: Cluster) -> None:
+    """Waits until a consistent cut has everything. The sync of the previous release does not."""
     written_ms = time.time() * 1000
     cluster.sync()
     wait_until("a consistent cut", lambda: (cluster.status().get("consistent_cut_ms") or 0) > written_ms)
+
+
+def lose(cluster: Cluster) -> None:
+    await_cut(cluster)
     cluster.kill(*cluster.ports)
     for node in cluster.ports:
         shutil.rmtree(cluster.data_dir(node))
@@ -316,7 +322,7 @@ def run(programs: Path, previous: Path, level: int, directory: Path) -> None:
     def report(step: str) -> None:
         print(f"{time.monotonic() - began:3.0f} s: {step}", flush=True)
 
-    bucket, copy, mixed = directory / "bucket", directory / "bucket-copy", directory / "programs"
+    bucket, mixed = directory / "bucket", directory / "programs"
     # The previous release writes world-readable objects, for which health would fail after the upgrade.
     bucket.mkdir(mode=0o750)
     # The rig takes both programs from one directory, and its commands are those of the current CLI.
@@ -327,22 +333,31 @@ def run(programs: Path, previous: Path, level: int, directory: Path) -> None:
     store = Store("file", 0, {}, lambda: contextlib.nullcontext({}), [])
     site = Site(mixed, directory, store, Proxy(store.port, store.turn), {}, bucket.as_uri(), [], [])
 
+    def check_copy(cluster: Cluster, name: str, release: Path) -> None:
+        copy = directory / f"bucket-{name}"
+        await_cut(cluster)
+        copy_bucket(cluster, bucket, copy)
+        elsewhere = dataclasses.replace(site, programs=release, url=copy.as_uri())
+        with elsewhere.cluster(f"from-{name}", NODES, log_level="info") as restored:
+            restored.restore()
+            contents.check(restored)
+
     with site.cluster("upgraded", NODES, log_level="info", initial_feature_level=str(level)) as cluster:
         contents = fill(cluster)
         contents.check(cluster)
         assert feature_level(cluster) == level, f"the previous release is not at feature level {level}"
-        copy_bucket(cluster, bucket, copy)
         report("the previous release has written, compacted, offloaded and trimmed")
-
-        elsewhere = dataclasses.replace(site, programs=programs, url=copy.as_uri())
-        with elsewhere.cluster("from-copy", NODES, log_level="info") as restored:
-            restored.restore()
-            contents.check(restored)
+        check_copy(cluster, "before-upgrade", programs)
         report("a copy of its bucket is restored")
 
-        upgrade(cluster, programs, contents.tiered)
-        contents.check(cluster)
-        report("the cluster is upgraded under load")
+        for controller_first in (False, True):
+            for release, name in [(programs, "upgraded"), (mixed, "rolled-back")]:
+                restart_with(cluster, release, contents.tiered, controller_first=controller_first)
+                contents.check(cluster)
+                step = f"{name}-controller-{'first' if controller_first else 'last'}"
+                check_copy(cluster, step, previous.parent if release == mixed else programs)
+                report(f"{step}, under load; that release restores a copy of the bucket")
+        restart_with(cluster, programs, contents.tiered, controller_first=False)
 
         check_disks_stay_bounded(cluster, contents.tiered)
         contents.commit(cluster, "after-upgrade", {contents.tiered.topic: contents.tiered.end - 1})
@@ -360,7 +375,7 @@ def run(programs: Path, previous: Path, level: int, directory: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("programs", type=Path, help="the directory with tidemark and tidemarkd")
-    parser.add_argument("previous", type=Path, help="the tidemarkd of the previous release")
+    parser.add_argument("previous", type=Path, help="the tidemarkd of the previous release, beside its tidemark")
     parser.add_argument("--level", type=int, required=True, help="the feature level before the upgrade, 3 or higher")
     arguments = parser.parse_args()
     faulthandler.dump_traceback_later(DEADLINE_S, exit=True)
