@@ -84,6 +84,7 @@ const CLUSTER: &[&str] = &[
     "buckets without garbage",
     "consistent cuts during a commit",
     "consistent restores",
+    "retained cuts",
     "nodes with another store",
     "offloaded producers",
     "offloads before a lost quorum",

@@ -58,6 +58,7 @@ pub(super) struct Restored {
 
 impl World {
     pub(super) fn destroy_and_restore(&mut self, awaits_sweeps: bool) -> Result<(), RunError> {
+        self.audit_retained_cuts().map_err(RunError::Safety)?;
         let source = self.destroy_cluster()?;
         let at_ms = if self.core.chance(400) {
             // For all that the bucket shows, the store has refused every write since the snapshot.
