@@ -12,6 +12,7 @@ try:
 except ImportError:
     sys.exit("error: the benchmarks need librdkafka; run `pip install confluent-kafka`")
 
+import cut_pause
 import features
 import growth
 import jetstream
@@ -35,6 +36,7 @@ SCENARIOS: dict[str, Callable[[Options], None]] = {
     "half-alive": leader_faults.half_alive,
     "recovery": recovery.restart,
     "mirror": mirror.lag,
+    "cut-pause": cut_pause.measure,
     "growth": growth.check,
     "features": features.table,
 }

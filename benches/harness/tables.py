@@ -26,6 +26,8 @@ class Figure(Enum):
     READY = "Ready, ms"
     LAG_P50 = "Lag p50, ms"
     LAG_P99 = "Lag p99, ms"
+    PAUSE_P50 = "Pause p50, ms"
+    PAUSE_P99 = "Pause p99, ms"
 
 
 COSTS = (Figure.RATE, Figure.CPU, Figure.DEVICE_BYTES)
