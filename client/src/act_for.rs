@@ -39,7 +39,8 @@ mod tests {
     use tidemark_protocol::api::Api;
 
     use super::*;
-    use crate::{Client, ClientConfig, Security, testing::FakeBroker};
+    use crate::{Client, ClientConfig, Security};
+    use tidemark_fake::FakeBroker;
 
     /// The fake answers `UnsupportedApi` and keeps the connection open.
     #[tokio::test]

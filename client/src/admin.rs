@@ -139,7 +139,8 @@ pub struct TopicChanges {
 /// # Examples
 ///
 /// ```
-/// # use tidemark_client::{Client, ClientConfig, NewTopic, testing::FakeBroker};
+/// # use tidemark_client::{Client, ClientConfig, NewTopic};
+/// # use tidemark_fake::FakeBroker;
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let broker = FakeBroker::start().await?;

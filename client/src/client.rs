@@ -1,6 +1,6 @@
 //! A connected client, which creates producers, consumers and admin clients.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use tidemark_protocol::messages::{ActForRequest, AuditActor, DeclareActorRequest};
 
@@ -11,7 +11,6 @@ use crate::{
     consumer::{Consumer, ConsumerConfig, Position},
     error::{ConnectError, ConsumeError, ProduceError},
     group::{GroupConfig, GroupConsumer},
-    login::Login,
     producer::{
         Producer, ProducerConfig, TransactionError, TransactionalConfig, TransactionalProducer,
     },
@@ -19,6 +18,13 @@ use crate::{
     record::{Delivered, ProducerRecord},
     security::Security,
     send_all::send_all,
+    status::Status,
+    topic::{Format, Topic},
+};
+#[cfg(feature = "login")]
+use crate::{
+    login::{Credential, Credentials, Login},
+    target::{self, TargetError},
 };
 
 /// A connection to a cluster. Clones share connections and metadata.
@@ -27,7 +33,8 @@ use crate::{
 /// when the client and everything made from it are dropped.
 ///
 /// ```
-/// # use tidemark_client::{Client, ClientConfig, testing::FakeBroker};
+/// # use tidemark_client::{Client, ClientConfig};
+/// # use tidemark_fake::FakeBroker;
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
 /// # let broker = FakeBroker::start().await?;
@@ -39,10 +46,44 @@ use crate::{
 /// ```
 #[derive(Clone, Debug)]
 pub struct Client {
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
+    /// Serves [`Self::send`] and all [`Topic`]s.
+    producer: Arc<OnceLock<Producer>>,
 }
 
+// Programs use a `Client` inside of `catch_unwind`. The producer's locks ignore poisoning.
+impl std::panic::RefUnwindSafe for Client {}
+impl std::panic::UnwindSafe for Client {}
+
 impl Client {
+    async fn open(settings: Settings) -> Result<Self, ConnectError> {
+        Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?), producer: Arc::default() })
+    }
+
+    /// Connects to the cluster that the environment names, as `tidemark` does, but without its profiles.
+    ///
+    /// | Variable | Meaning |
+    /// |---|---|
+    /// | `TIDEMARK_LOGIN` | A [`LoginFile`](crate::LoginFile), with brokers, CA certificates, user and password |
+    /// | `TIDEMARK_BROKERS` | Addresses, separated by commas. Default: those of the login, or `127.0.0.1:9092` |
+    /// | `TIDEMARK_CA` | A file with the CA certificates to trust, or `system` |
+    /// | `TIDEMARK_CERT`, `TIDEMARK_CERT_KEY` | A client certificate, and its key if that has its own file |
+    /// | `TIDEMARK_TOKEN_FILE` | A file with an OAuth token |
+    /// | `TIDEMARK_SECURITY_DIR` | The administrator's directory, with the feature `administrator` |
+    ///
+    /// # Errors
+    /// If the variables name different clusters, if a broker refuses the client, or if none has answered for 30 s.
+    #[cfg(feature = "login")]
+    pub async fn from_env() -> Result<Self, TargetError> {
+        Self::from_env_with(ClientConfig::default()).await
+    }
+
+    /// Like [`Self::from_env`], with these settings except for their addresses. It waits for `request_timeout`.
+    #[cfg(feature = "login")]
+    pub async fn from_env_with(config: ClientConfig) -> Result<Self, TargetError> {
+        Box::pin(target::connect_from(&target::Environment::read(), config)).await
+    }
+
     /// Connects to the first bootstrap broker that answers, and fetches the cluster's metadata from
     /// it.
     ///
@@ -61,8 +102,7 @@ impl Client {
         config: ClientConfig,
         security: Security,
     ) -> Result<Self, ConnectError> {
-        let settings = Settings { config, security, ..Settings::default() };
-        Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
+        Self::open(Settings { config, security, ..Settings::default() }).await
     }
 
     /// Connects as [`Self::connect_with`] does, and logs in on each connection, with SCRAM-SHA-256: the password is not
@@ -70,21 +110,32 @@ impl Client {
     ///
     /// # Errors
     /// [`ConnectError::LoginRefused`]: the user does not exist, or the password is wrong.
+    #[cfg(feature = "login")]
     pub async fn connect_as(
         config: ClientConfig,
         security: Security,
         user: impl Into<String>,
         password: impl Into<String>,
     ) -> Result<Self, ConnectError> {
-        let login = Some(Arc::new(Login::new(user.into(), password.into())));
-        let settings = Settings { config, security, login, ..Settings::default() };
-        Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
+        let credential = Credential::Password { user: user.into(), password: password.into() };
+        Self::connect_using(config, security, credential).await
+    }
+
+    /// Like [`Self::connect_as`], with a token, or with credentials that can change.
+    #[cfg(feature = "login")]
+    pub async fn connect_using(
+        config: ClientConfig,
+        security: Security,
+        credentials: impl Into<Credentials>,
+    ) -> Result<Self, ConnectError> {
+        let login = Some(Arc::new(Login::new(credentials.into())));
+        Self::open(Settings { config, security, login, ..Settings::default() }).await
     }
 
     /// Connects on behalf of a caller, as a gateway does. The audit log names `actor` as the sender of the client's requests.
     ///
     /// With a `user`, whom the gateway has authenticated, that user's ACLs and quotas apply to every request. `security` must
-    /// then be [`Security::administrator`]. Drop the client when the user's credentials expire or change.
+    /// then be `Security::administrator`. Drop the client when the user's credentials expire or change.
     ///
     /// # Errors
     /// [`ConnectError::LoginRefused`], now or with any later request: a broker does not know the user. No request is sent to
@@ -97,8 +148,7 @@ impl Client {
     ) -> Result<Self, ConnectError> {
         let (act_for, actor) = (user.map(Arc::new), actor.map(DeclareActorRequest::new));
         let actor = actor.map(Arc::new);
-        let settings = Settings { config, security, act_for, actor, ..Settings::default() };
-        Ok(Self { cluster: Arc::new(Cluster::connect(settings).await?) })
+        Self::open(Settings { config, security, act_for, actor, ..Settings::default() }).await
     }
 
     /// The cluster's id, generated when the cluster was first started.
@@ -116,17 +166,28 @@ impl Client {
         self.cluster.check_advertised().await
     }
 
+    /// Asks whether a broker serves this client, as a readiness probe needs to. It takes less than a second.
+    pub async fn status(&self) -> Status {
+        Status::probe(&self.cluster).await
+    }
+
+    /// A topic whose values have a type, as in `client.topic::<Json<Order>>("orders")`. This sends nothing yet.
+    pub fn topic<F: Format>(&self, name: impl Into<Arc<str>>) -> Topic<F> {
+        Topic::new(self.clone(), name.into())
+    }
+
     /// Administration of topics, groups, transactions and brokers.
     pub fn admin(&self) -> Admin {
         Admin::new(self.cluster.clone())
     }
 
-    /// Writes one record, and waits until it is acknowledged. For more than a few records, a
-    /// [`Self::producer`] is much faster.
+    /// Writes one record, and waits until it is acknowledged. Concurrent calls share batches. To write many
+    /// records from one task, a [`Self::producer`] is much faster.
     ///
     /// ```
     /// # use std::time::Duration;
-    /// # use tidemark_client::{Client, ClientConfig, NewTopic, Position, ProducerRecord, testing::FakeBroker};
+    /// # use tidemark_client::{Client, ClientConfig, NewTopic, Position, ProducerRecord};
+    /// # use tidemark_fake::FakeBroker;
     /// # #[tokio::main(flavor = "current_thread")]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let broker = FakeBroker::start().await?;
@@ -145,7 +206,11 @@ impl Client {
     /// # Panics
     /// Outside a Tokio runtime.
     pub async fn send(&self, record: ProducerRecord) -> Result<Delivered, ProduceError> {
-        self.producer(ProducerConfig::default()).send(record).await?.await
+        self.shared_producer().send(record).await?.await
+    }
+
+    pub(crate) fn shared_producer(&self) -> &Producer {
+        self.producer.get_or_init(|| self.producer(ProducerConfig::default()))
     }
 
     /// Writes the records in batches that no other call shares, and returns the outcome of each. It is

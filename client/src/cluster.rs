@@ -30,6 +30,7 @@ use crate::{
     metadata::{Metadata, Topic},
     pages,
     pool::Pool,
+    status::Outage,
     tasks::{self, Backoff},
 };
 
@@ -97,6 +98,7 @@ pub(crate) struct Cluster {
     /// Decides which broker is asked first. Starts at random, so that clients spread over the
     /// brokers, and advances when that broker did not help.
     spread: AtomicU64,
+    pub(crate) outage: Outage,
 }
 
 // Programs use a `Client` inside of `catch_unwind`. Only the configuration of TLS lacks this, and it never changes.
@@ -116,6 +118,7 @@ impl Cluster {
             renew: Pool::new(config.clone()),
             metadata: watch::Sender::default(),
             spread: AtomicU64::new(tasks::random_u64()),
+            outage: Outage::default(),
             config,
         };
         let deadline = cluster.deadline();
@@ -443,7 +446,7 @@ impl Cluster {
         let mut candidates = self.candidates(&Target::Any)?.into_iter();
         let mut asking = FuturesUnordered::new();
         let mut last: Option<RequestError> = None;
-        loop {
+        let outcome = loop {
             if let Some(address) = candidates.next() {
                 asking.push(async move { self.send_to_address(&address, request, deadline).await });
             }
@@ -451,14 +454,16 @@ impl Cluster {
             tokio::select! {
                 biased;
                 answered = asking.next() => match answered {
-                    Some(Ok(answer)) => return Ok(answer),
-                    Some(Err(error)) if !error.is_retriable() => return Err(error),
+                    Some(Ok(answer)) => break Ok(answer),
+                    Some(Err(error)) if !error.is_retriable() => break Err(error),
                     Some(Err(error)) => last = Some(more_specific(last, error)),
-                    None => return Err(last.unwrap_or(ConnectError::NoBootstrap.into())),
+                    None => break Err(last.unwrap_or(ConnectError::NoBootstrap.into())),
                 },
                 () = hedge, if candidates.len() > 0 => self.prefer_next_broker(),
             }
-        }
+        };
+        self.outage.note(outcome.as_ref().err());
+        outcome
     }
 
     /// Sends a request to one address, once.

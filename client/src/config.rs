@@ -7,7 +7,7 @@ use tidemark_protocol::{
     messages::{ActForRequest, DeclareActorRequest},
 };
 
-use crate::{login::Login, routes::Routes, security::Security};
+use crate::{routes::Routes, security::Security};
 
 /// Settings of a [`crate::Client`].
 #[derive(Clone, Debug)]
@@ -43,10 +43,15 @@ impl ClientConfig {
         Schedule::gradual(self.retry_backoff, self.retry_backoff_max)
     }
 
-    /// The defaults, with `bootstrap` (`host:port`) as the only address to connect to first.
+    /// The defaults, with the addresses to connect to first: `host:port`, or several with commas between them.
     pub fn new(bootstrap: impl Into<String>) -> Self {
-        Self { bootstrap: vec![bootstrap.into()], ..Self::default() }
+        Self { bootstrap: addresses(&bootstrap.into()), ..Self::default() }
     }
+}
+
+/// The addresses in a list that is separated by commas.
+pub(crate) fn addresses(list: &str) -> Vec<String> {
+    list.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect()
 }
 
 impl Default for ClientConfig {
@@ -69,7 +74,8 @@ impl Default for ClientConfig {
 pub(crate) struct Settings {
     pub(crate) config: ClientConfig,
     pub(crate) security: Security,
-    pub(crate) login: Option<Arc<Login>>,
+    #[cfg(feature = "login")]
+    pub(crate) login: Option<Arc<crate::login::Login>>,
     pub(crate) act_for: Option<Arc<ActForRequest>>,
     pub(crate) actor: Option<Arc<DeclareActorRequest>>,
     pub(crate) routes: Arc<Routes>,

@@ -11,6 +11,8 @@
 mod dial;
 mod pending;
 mod reader;
+#[cfg(feature = "tls")]
+mod socket;
 mod stream;
 mod writer;
 
@@ -37,7 +39,8 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-pub(crate) use self::stream::Socket;
+#[cfg(feature = "tls")]
+pub(crate) use self::socket::Socket;
 use crate::{
     config::Settings,
     erased::{AnyRequest, AnyResponse, Asking},
@@ -60,6 +63,8 @@ pub(crate) struct Connection {
     pending: Arc<Pending>,
     next_correlation: AtomicU32,
     request_timeout: Duration,
+    /// When its login is about to expire.
+    pub(crate) renew_at: Option<Instant>,
     _tasks_end: DropGuard,
 }
 
@@ -84,6 +89,7 @@ impl Connection {
             pending,
             next_correlation: AtomicU32::new(1),
             request_timeout: config.request_timeout,
+            renew_at: None,
             _tasks_end: stop.drop_guard(),
         })
     }
@@ -91,6 +97,11 @@ impl Connection {
     /// Whether the connection is known to be lost.
     pub(crate) fn is_lost(&self) -> bool {
         self.pending.is_lost()
+    }
+
+    /// Whether further requests should use it.
+    pub(crate) fn is_usable(&self) -> bool {
+        !self.is_lost() && self.renew_at.is_none_or(|at| Instant::now() < at)
     }
 
     /// Sends a request and waits for its answer until `deadline`.
@@ -352,7 +363,7 @@ mod tests {
     use tidemark_protocol::messages::{Acks, Durability, MetadataRequest, ProduceRequest};
 
     use super::*;
-    use crate::testing::FakeBroker;
+    use tidemark_fake::FakeBroker;
 
     /// More than the kernel buffers for a broker that does not read.
     const REQUESTS: usize = 24;

@@ -51,7 +51,8 @@ use slots::Slots;
 /// # Examples
 ///
 /// ```
-/// # use tidemark_client::{Client, ClientConfig, NewTopic, ProducerConfig, testing::FakeBroker};
+/// # use tidemark_client::{Client, ClientConfig, NewTopic, ProducerConfig};
+/// # use tidemark_fake::FakeBroker;
 /// use std::time::Duration;
 /// use tidemark_client::{ConsumerConfig, Position, ProducerRecord};
 /// # #[tokio::main(flavor = "current_thread")]
@@ -94,6 +95,7 @@ pub struct Consumer {
     /// Whether a position below the log start moves there with [`ConsumeError::Gap`], unless
     /// `out_of_range` makes it an error.
     reports_gaps: bool,
+    outage_reported_at: Option<Instant>,
 }
 
 impl Consumer {
@@ -121,6 +123,7 @@ impl Consumer {
             lookups: Lookups::default(),
             failure: None,
             reports_gaps: false,
+            outage_reported_at: None,
             cluster,
             config,
         }
@@ -277,9 +280,20 @@ impl Consumer {
 
     /// Returns the next records, at most `poll_records_max`. Waits up to `max_wait` for the first
     /// one; returns an empty list if none came. Dropping the future loses no records.
+    ///
+    /// # Errors
+    /// Poll again after a retriable error, such as [`ConsumeError::Unreachable`].
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, ConsumeError> {
+        self.poll_up_to(self.config.poll_records_max, max_wait).await
+    }
+
+    pub(crate) async fn poll_up_to(
+        &mut self,
+        count: usize,
+        max_wait: Duration,
+    ) -> Result<Vec<ConsumedRecord>, ConsumeError> {
         let take = |ahead: &mut ReadAhead, slots: &mut Slots| ahead.record(slots);
-        self.gather(Instant::now() + max_wait, take).await
+        self.gather(count, Instant::now() + max_wait, take).await
     }
 
     /// Like [`Consumer::poll`], but returns whole batches as the broker stores them, at most
@@ -289,7 +303,7 @@ impl Consumer {
         max_wait: Duration,
     ) -> Result<Vec<ConsumedBatch>, ConsumeError> {
         let take = |ahead: &mut ReadAhead, slots: &mut Slots| ahead.batch(slots);
-        self.gather(Instant::now() + max_wait, take).await
+        self.gather(self.config.poll_records_max, Instant::now() + max_wait, take).await
     }
 
     /// Waits for the next record, without a time limit. Dropping the future loses no records.
@@ -341,6 +355,7 @@ impl Consumer {
     /// Takes the items that are available; waits for the first one until `deadline`.
     async fn gather<T>(
         &mut self,
+        count: usize,
         deadline: Instant,
         mut take: impl FnMut(&mut ReadAhead, &mut Slots) -> Option<Result<T, ConsumeError>>,
     ) -> Result<Vec<T>, ConsumeError> {
@@ -353,7 +368,7 @@ impl Consumer {
         }
         let mut taken = Vec::new();
         loop {
-            while taken.len() < self.config.poll_records_max.max(1) {
+            while taken.len() < count.max(1) {
                 let failure = match take(&mut self.ahead, &mut self.slots) {
                     Some(Ok(item)) => {
                         taken.push(item);
@@ -393,6 +408,7 @@ impl Consumer {
         if self.slots.is_empty() {
             return Err(ConsumeError::NothingAssigned);
         }
+        self.check_outage()?;
         let now = Instant::now();
         let far = now + Duration::from_hours(1);
         let deadline = deadline.unwrap_or(far);
@@ -419,6 +435,11 @@ impl Consumer {
             }
             () = sleep_until(wake_at) => Ok(()),
         }
+    }
+
+    pub(crate) fn check_outage(&mut self) -> Result<(), ConsumeError> {
+        let period = self.cluster.config().request_timeout;
+        self.cluster.outage.check(period, &mut self.outage_reported_at)
     }
 
     fn slot(&self, topic: &str, partition: PartitionIndex) -> Result<usize, ConsumeError> {

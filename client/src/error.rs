@@ -4,7 +4,13 @@
 
 use std::{io, ops::Range, sync::Arc, time::Duration};
 
-use tidemark_protocol::{BrokerId, ErrorCode, Failure, Offset, PartitionIndex};
+use tidemark_protocol::{
+    BrokerId, ErrorCode, Failure, Offset, PartitionIndex, batch::BatchError,
+    compression::CompressionError,
+};
+
+/// Any error of a program's own code. `?` converts others into it.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// No connection could be made. No request was sent.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -34,6 +40,12 @@ pub enum ConnectError {
     /// The broker does not take the client for the user that it logs in as.
     #[error("{address} rejected the credentials of {user:?}: {reason}")]
     LoginRefused { address: Arc<str>, user: Arc<str>, reason: Arc<str> },
+    /// The broker refuses what a provider of credentials gives now, and has accepted what it gave before.
+    #[error("{address} no longer accepts the credentials of {user:?}: {reason}; replace them")]
+    CredentialsOutdated { address: Arc<str>, user: Arc<str>, reason: Arc<str> },
+    /// The provider of credentials has failed.
+    #[error("cannot get the credentials: {reason}")]
+    NoCredentials { reason: Arc<str> },
     /// Client and broker have no protocol version in common.
     #[error(
         "{address} supports protocol versions {min} to {max}, and this client supports none of \
@@ -73,6 +85,17 @@ impl ConnectError {
         }
     }
 
+    /// The broker's error code, if the broker answered with one.
+    pub fn code(&self) -> Option<ErrorCode> {
+        match self {
+            Self::LoginRefused { .. } | Self::CredentialsOutdated { .. } => {
+                Some(ErrorCode::NotAuthenticated)
+            }
+            Self::NotReady { .. } => Some(ErrorCode::NotReady),
+            _ => None,
+        }
+    }
+
     /// Whether another attempt may succeed without a change of configuration.
     pub fn is_retriable(&self) -> bool {
         match self {
@@ -81,6 +104,8 @@ impl ConnectError {
             | Self::TimedOut { .. }
             | Self::Metadata { .. }
             | Self::NotReady { .. }
+            | Self::CredentialsOutdated { .. }
+            | Self::NoCredentials { .. }
             | Self::UnknownBroker { .. } => true,
             Self::NoBootstrap
             | Self::Unadvertised { .. }
@@ -285,6 +310,13 @@ pub enum ConsumeError {
         "{topic}/{partition}: corrupt batch at offset {offset}: {detail}; seek past it to continue"
     )]
     Corrupt { topic: Arc<str>, partition: PartitionIndex, offset: Offset, detail: Arc<str> },
+    /// The batch is compressed with a codec whose Cargo feature is off.
+    #[error("{topic}/{partition}: {source}")]
+    Codec { topic: Arc<str>, partition: PartitionIndex, source: CompressionError },
+    /// No broker has responded for [`request_timeout`](crate::ClientConfig::request_timeout). The consumer keeps trying, and
+    /// reports this again after the same time.
+    #[error("no broker has responded for {} s: {last}", since.as_secs())]
+    Unreachable { since: Duration, last: RequestError },
     /// The broker refused to read this partition, for good.
     #[error("{topic}/{partition}: {failure}")]
     Refused { topic: Arc<str>, partition: PartitionIndex, failure: Failure },
@@ -294,6 +326,22 @@ pub enum ConsumeError {
 }
 
 impl ConsumeError {
+    /// The error for a batch at `offset` that cannot be decoded.
+    pub(crate) fn undecodable(
+        topic: &Arc<str>,
+        partition: PartitionIndex,
+        offset: Offset,
+        error: &BatchError,
+    ) -> Self {
+        let topic = Arc::clone(topic);
+        match error {
+            BatchError::Compression(source @ CompressionError::Disabled(_)) => {
+                Self::Codec { topic, partition, source: source.clone() }
+            }
+            _ => Self::Corrupt { topic, partition, offset, detail: error.to_string().into() },
+        }
+    }
+
     /// The broker's error code, if the broker answered with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
@@ -310,7 +358,7 @@ impl ConsumeError {
         match self {
             Self::Refused { failure, .. } => failure.code.is_retriable(),
             Self::Request(error) => error.is_retriable(),
-            Self::NoLeader { .. } | Self::Gap { .. } => true,
+            Self::NoLeader { .. } | Self::Gap { .. } | Self::Unreachable { .. } => true,
             _ => false,
         }
     }
@@ -343,6 +391,12 @@ pub enum GroupError {
     /// The call names a partition that this member does not have.
     #[error("{topic}/{partition} is not assigned to this member")]
     NotAssigned { topic: Arc<str>, partition: PartitionIndex },
+    /// A topic of the subscription has been missing for some seconds. The member keeps waiting for it, and reports this again
+    /// every half minute.
+    #[error(
+        "group {group:?} subscribes to the missing topic {topic:?}; create it, or grant this user an ACL for it"
+    )]
+    MissingTopic { group: String, topic: Arc<str> },
     /// The member has left the group for good.
     #[error("the member is closed")]
     Closed,
@@ -359,6 +413,7 @@ impl GroupError {
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::CommitRefused { failure } => Some(failure.code),
+            Self::MissingTopic { .. } => Some(ErrorCode::UnknownTopicOrPartition),
             Self::Consume(error) => error.code(),
             Self::Request(error) => error.code(),
             _ => None,
@@ -368,7 +423,7 @@ impl GroupError {
     /// Whether the same call may succeed later without a change by the program.
     pub fn is_retriable(&self) -> bool {
         match self {
-            Self::MissedProcessingDeadline { .. } => true,
+            Self::MissedProcessingDeadline { .. } | Self::MissingTopic { .. } => true,
             Self::CommitRefused { failure } => failure.code.is_retriable(),
             Self::Consume(error) => error.is_retriable(),
             Self::Request(error) => error.is_retriable(),

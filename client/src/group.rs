@@ -9,6 +9,8 @@ mod commits;
 mod config;
 mod gaps;
 mod member;
+mod missing;
+mod offsets;
 mod place_notice;
 mod polled;
 mod rebalance;
@@ -24,14 +26,15 @@ use std::{
     time::Duration,
 };
 
+use futures_util::Stream;
 use tidemark_protocol::{
     Offset, PartitionIndex, TopicPartition,
     messages::{CoordinatorKind, GroupMember, OffsetToCommit},
 };
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{mpsc, watch},
     task::JoinHandle,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -39,7 +42,7 @@ use self::{
     commits::{COMMITS_QUEUED_MAX, Commit, CommitGeneration, Committer},
     member::{Member, MemberState, Membership, Processing, ReadSet},
     place_notice::PlaceNotice,
-    polled::Polled,
+    polled::{Polled, Single},
     starts::{Finder, Search},
 };
 pub use self::{
@@ -55,10 +58,13 @@ use crate::{
     tasks,
 };
 
+/// How often a member without partitions looks whether the cluster is lost.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 type OnRebalance = Box<dyn FnMut(&Rebalance) + Send + Sync>;
 
 /// A member of a consumer group: its members share the partitions of topics. Made by
-/// [`crate::Client::group_consumer`].
+/// [`crate::Client::group_consumer`]. A [`Group`](crate::Group) runs one for you, with retries and a graceful stop.
 ///
 /// Each record goes to one member. If a member fails or is too slow, another one reads again from
 /// the last committed offset. By default, records that a poll returned count as processed when the
@@ -97,6 +103,10 @@ pub struct GroupConsumer {
     /// A [`ConsumeError::Gap`] that the program has not got yet.
     gap: Option<ConsumeError>,
     next_auto_commit: Option<Instant>,
+    /// Whether the program has asked for the identity that a transaction commits offsets with.
+    is_transactional: AtomicBool,
+    missing_topics: mpsc::Receiver<Arc<str>>,
+    topic_watch: JoinHandle<()>,
     on_rebalance: Option<OnRebalance>,
     /// The partitions that the program has let go. `None`: it need not be asked.
     released: Option<BTreeSet<TopicPartition>>,
@@ -141,13 +151,7 @@ impl GroupConsumer {
         let config = Arc::new(config);
         let group: Arc<str> = config.group.as_str().into();
         let id: Arc<str> = member_id(&cluster.config().client_id).into();
-        let (membership_in, membership) = watch::channel(Membership {
-            incarnation: 0,
-            epoch: 0,
-            assigned: Arc::default(),
-            state: MemberState::In,
-            place_taken: None,
-        });
+        let (membership_in, membership) = watch::channel(Membership::default());
         let (read_set, read_set_out) = watch::channel(ReadSet::default());
         let processing = Arc::new(Processing::new());
         let closing = CancellationToken::new();
@@ -177,7 +181,8 @@ impl GroupConsumer {
             failed: commit_failed.clone(),
             timeout: cluster.config().request_timeout,
         };
-        let reads = config.reads();
+        let (reports, missing_topics) = mpsc::channel(1);
+        let watching = missing::watch(cluster.clone(), config.clone(), reports);
         let rack = config.rack.as_deref().unwrap_or_default();
         let finder = Finder {
             config: config.clone(),
@@ -188,7 +193,9 @@ impl GroupConsumer {
         Self {
             finder: Arc::new(finder),
             search: None,
-            consumer: Consumer::new(cluster.clone(), reads).with_rack(rack).reporting_gaps(),
+            consumer: Consumer::new(cluster.clone(), config.reads())
+                .with_rack(rack)
+                .reporting_gaps(),
             owned: BTreeMap::new(),
             membership,
             read_set,
@@ -198,6 +205,9 @@ impl GroupConsumer {
             commit_failed,
             gap: None,
             next_auto_commit: config.auto_commit.map(|every| Instant::now() + every),
+            is_transactional: AtomicBool::new(false),
+            missing_topics,
+            topic_watch: tasks::spawn("group-topics", &group, watching),
             on_rebalance: None,
             released: None,
             place_notice: PlaceNotice::default(),
@@ -244,7 +254,10 @@ impl GroupConsumer {
     /// This member's id and epoch, for [`crate::TransactionalProducer::send_offsets`]: the group
     /// refuses the offsets if the member was removed meanwhile, or has lost the partition. The
     /// epoch is 0 until the member has joined.
+    ///
+    /// This turns `auto_commit` off for good, because it would commit the input of an aborted transaction.
     pub fn member(&self) -> GroupMember {
+        self.is_transactional.store(true, Ordering::Relaxed);
         GroupMember {
             member: self.id.to_string(),
             epoch: self.membership.borrow().epoch,
@@ -258,7 +271,7 @@ impl GroupConsumer {
     /// The call also tells the group that the records of earlier polls are processed.
     ///
     /// # Errors
-    /// Poll again after a retriable error. After others the program must decide; see
+    /// Poll again after a retriable error, such as a missing topic or an unreachable cluster. After others the program must decide; see
     /// [`GroupError`].
     pub async fn poll(&mut self, max_wait: Duration) -> Result<Vec<ConsumedRecord>, GroupError> {
         self.poll_for(max_wait).await
@@ -270,6 +283,27 @@ impl GroupConsumer {
         max_wait: Duration,
     ) -> Result<Vec<ConsumedBatch>, GroupError> {
         self.poll_for(max_wait).await
+    }
+
+    /// Waits for the next record, without a time limit. Like a poll, the call tells the group that the earlier records are
+    /// processed. Dropping the future loses no records.
+    pub async fn next(&mut self) -> Result<ConsumedRecord, GroupError> {
+        loop {
+            if let Some(Single(record)) = self.poll_for(OUTAGE_CHECK_INTERVAL).await?.pop() {
+                return Ok(record);
+            }
+            // A poll returns at once while a revocation is held.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// An endless stream of [`Self::next`]. After an error the stream continues. Finish each record before you take the next:
+    /// for concurrent work, use a [`Group`](crate::Group).
+    pub fn stream(&mut self) -> impl Stream<Item = Result<ConsumedRecord, GroupError>> + '_ {
+        futures_util::stream::unfold(
+            self,
+            |member| async move { Some((member.next().await, member)) },
+        )
     }
 
     async fn poll_for<T: Polled>(&mut self, max_wait: Duration) -> Result<Vec<T>, GroupError> {
@@ -285,10 +319,12 @@ impl GroupConsumer {
             if self.holds_revocation() {
                 return Ok(Vec::new());
             }
+            self.consumer.check_outage()?;
             let left = deadline.saturating_duration_since(Instant::now());
             tokio::select! {
                 biased;
                 changed = self.membership.changed() => changed.map_err(|_| GroupError::Closed)?,
+                Some(topic) = self.missing_topics.recv() => self.check_missing(topic)?,
                 found = Search::next(self.search.as_mut()) => match found {
                     Ok(starts) => self.start_reading(starts),
                     Err(error) => {
@@ -313,7 +349,7 @@ impl GroupConsumer {
                         return Ok(records);
                     }
                 }
-                () = sleep_until(deadline), if self.owned.is_empty() => {}
+                () = sleep(left.min(OUTAGE_CHECK_INTERVAL)), if self.owned.is_empty() => {}
             }
             if Instant::now() >= deadline {
                 return Ok(Vec::new());
@@ -377,55 +413,11 @@ impl GroupConsumer {
         Ok(self.consumer.seek(topic, partition, position).await?)
     }
 
-    /// Commits the positions after all records that polls have returned, and waits until the commit
-    /// is confirmed.
-    ///
-    /// # Errors
-    /// [`GroupError::CommitRefused`] if another member may have the partition by now: it will
-    /// process the records again.
-    pub async fn commit(&mut self) -> Result<(), GroupError> {
-        // Includes offsets of background commits that are not confirmed: they may still fail.
-        let offsets = self.positions(|_, owned, position| owned.committed != Some(position));
-        self.send_commit(offsets).await
-    }
-
-    /// Like [`GroupConsumer::commit`], but does not wait. A failure is logged, and the next commit
-    /// covers the offsets.
-    pub fn commit_in_background(&mut self) {
-        let offsets = self.positions(|_, owned, position| owned.asked != Some(position));
-        let commit =
-            Commit { generation: self.generation.now(), offsets: offsets.clone(), reply: None };
-        // If the queue is full, the next commit covers these offsets.
-        if !offsets.is_empty() && self.commits.try_send(commit).is_ok() {
-            self.record_sent(&offsets, false);
-        }
-    }
-
-    /// Commits these offsets, each that of the next record to read, with a text of the program's
-    /// own of at most 4096 bytes.
-    pub async fn commit_offsets<T: AsRef<str>>(
-        &mut self,
-        offsets: impl IntoIterator<Item = (T, PartitionIndex, Offset, String)>,
-    ) -> Result<(), GroupError> {
-        let mut wanted = BTreeMap::new();
-        for (topic, partition, offset, metadata) in offsets {
-            let topic = topic.as_ref();
-            let is_it = |(id, owned): &(&TopicPartition, &OwnedPartition)| {
-                id.partition == partition && &*owned.topic == topic
-            };
-            let Some((id, _)) = self.owned.iter().find(is_it) else {
-                return Err(GroupError::NotAssigned { topic: topic.into(), partition });
-            };
-            wanted.insert(*id, to_commit(*id, offset, metadata));
-        }
-        self.send_commit(wanted).await
-    }
-
     /// Leaves the group, so that other members get the partitions at once. Unless `auto_commit` is
     /// off, it first commits the records of all polls but the last, which the program may not have
     /// finished. If it has, call [`GroupConsumer::commit`] before, or they are read again.
     pub async fn close(mut self) -> Result<(), GroupError> {
-        let commits = self.config.auto_commit.is_some() && self.is_in();
+        let commits = self.commits_automatically() && self.is_in();
         let offsets = if commits { self.processed_offsets() } else { BTreeMap::new() };
         let committed = self.send_commit(offsets).await;
         self.closing.cancel();
@@ -444,85 +436,6 @@ impl GroupConsumer {
     fn is_lost(&self) -> bool {
         self.membership.borrow().incarnation != self.read_set.borrow().incarnation
     }
-
-    /// Starts a background commit if one is due.
-    fn auto_commit(&mut self) {
-        let Some(every) = self.config.auto_commit else { return };
-        if self.next_auto_commit.is_some_and(|at| at <= Instant::now()) {
-            self.next_auto_commit = Some(Instant::now() + every);
-            self.commit_in_background();
-        }
-    }
-
-    /// The positions after the records that polls have returned, for partitions that `wanted`
-    /// selects.
-    fn positions(
-        &mut self,
-        wanted: impl Fn(&TopicPartition, &OwnedPartition, Offset) -> bool,
-    ) -> BTreeMap<TopicPartition, OffsetToCommit> {
-        if self.commit_failed.swap(false, Ordering::Relaxed) {
-            self.forget_committed();
-        }
-        let mut offsets = BTreeMap::new();
-        for (id, owned) in &self.owned {
-            if let Some(position) = self.consumer.position(&owned.topic, id.partition)
-                && wanted(id, owned, position)
-            {
-                offsets.insert(*id, to_commit(*id, position, String::new()));
-            }
-        }
-        offsets
-    }
-
-    /// The offsets after the processed records, where those are not committed yet.
-    fn processed_offsets(&self) -> BTreeMap<TopicPartition, OffsetToCommit> {
-        let due = self.owned.iter().filter_map(|(id, owned)| {
-            // The program may have sought back, to process records again.
-            let offset = owned.processed.min(self.position(&owned.topic, id.partition)?);
-            (owned.committed != Some(offset)).then(|| (*id, to_commit(*id, offset, String::new())))
-        });
-        due.collect()
-    }
-
-    /// Records which offsets were sent to be committed, and whether that is confirmed.
-    fn record_sent(
-        &mut self,
-        offsets: &BTreeMap<TopicPartition, OffsetToCommit>,
-        is_confirmed: bool,
-    ) {
-        for (id, one) in offsets {
-            if let Some(owned) = self.owned.get_mut(id) {
-                owned.processed = one.offset;
-                owned.asked = Some(one.offset);
-                owned.committed = is_confirmed.then_some(one.offset);
-            }
-        }
-    }
-
-    /// Commits these offsets, after all earlier commits.
-    async fn send_commit(
-        &mut self,
-        offsets: BTreeMap<TopicPartition, OffsetToCommit>,
-    ) -> Result<(), GroupError> {
-        let (reply, outcome) = oneshot::channel();
-        let generation = self.generation.now();
-        let commit = Commit { generation, offsets: offsets.clone(), reply: Some(reply) };
-        self.commits.send(commit).await.map_err(|_closed| GroupError::Closed)?;
-        self.record_sent(&offsets, false);
-        let committed = outcome.await.unwrap_or(Err(GroupError::Closed));
-        match committed {
-            Ok(()) => self.record_sent(&offsets, true),
-            Err(_) => self.forget_committed(),
-        }
-        committed
-    }
-
-    /// Makes the next commit send all offsets again, because it is unknown which are committed.
-    fn forget_committed(&mut self) {
-        for owned in self.owned.values_mut() {
-            (owned.asked, owned.committed) = (None, None);
-        }
-    }
 }
 
 impl Drop for GroupConsumer {
@@ -531,6 +444,7 @@ impl Drop for GroupConsumer {
             member.abort();
         }
         self.committer.abort();
+        self.topic_watch.abort();
     }
 }
 

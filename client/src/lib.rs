@@ -1,40 +1,40 @@
-//! The Rust client of Tidemark: producers, consumers and administration over the native protocol.
+//! The Rust client of Tidemark, over the native protocol. `docs/guides/rust.md` in the repository is its guide.
 //!
-//! ```
-//! use std::time::Duration;
-//! use tidemark_client::{
-//!     Client, ClientConfig, ConsumerConfig, NewTopic, Position, ProducerConfig, ProducerRecord,
-//! };
+//! ```no_run
+//! use serde::{Deserialize, Serialize};
+//! use tidemark_client::{BoxError, Client, Json, shutdown_signal};
 //!
-//! # #[tokio::main(flavor = "current_thread")]
-//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let broker = tidemark_client::testing::FakeBroker::start().await?;
-//! # let address = broker.address();
-//! // `address` is any broker of the cluster, such as "127.0.0.1:9092".
-//! let client = Client::connect(ClientConfig::new(address)).await?;
-//! client.admin().create_topic(NewTopic::new("orders")).await?;
+//! #[derive(Serialize, Deserialize)]
+//! struct Order {
+//!     item: String,
+//! }
 //!
-//! let producer = client.producer(ProducerConfig::default());
-//! producer.send(ProducerRecord::to("orders").value("two teas")).await?;
-//! producer.close().await?; // waits until every record is acknowledged
+//! #[tokio::main]
+//! async fn main() -> Result<(), BoxError> {
+//!     let client = Client::from_env().await?;
+//!     let orders = client.topic::<Json<Order>>("orders");
+//!     orders.send("alice", &Order { item: "tea".into() }).await?;
 //!
-//! let mut consumer = client.consumer(ConsumerConfig::default());
-//! consumer.assign_topic("orders", Position::Earliest).await?;
-//! let records = consumer.poll(Duration::from_secs(5)).await?;
-//! assert_eq!(records[0].value.as_deref(), Some(&b"two teas"[..]));
-//! # Ok(())
-//! # }
+//!     // Commits the records for which the handler has returned `Ok`.
+//!     let billing = orders.group("billing").run(shutdown_signal(), async |order| {
+//!         println!("one {}", order.value.item);
+//!         Ok(())
+//!     });
+//!     Ok(billing.await?)
+//! }
 //! ```
 //!
 //! | To | use |
 //! |---|---|
-//! | write records | [`Producer`] |
+//! | send typed records | [`Topic`] |
+//! | process them in a group, at least once or exactly once | [`Group`] |
+//! | write records with your own settings | [`Producer`] |
 //! | write to several partitions atomically | [`TransactionalProducer`] |
 //! | read partitions that the program chooses | [`Consumer`] |
-//! | share topics among several processes | [`GroupConsumer`] |
+//! | poll and commit in a group yourself | [`GroupConsumer`] |
 //! | process jobs one by one, with retries | [`Queue`] |
 //! | manage topics, groups, transactions and brokers | [`Admin`] |
-//! | test a program without a cluster | [`testing::FakeBroker`] |
+//! | test a program against real brokers | `testing::Cluster`, with the feature `testing` |
 //!
 //! Each family of calls has its own error type. All of them report whether a retry may succeed
 //! (`is_retriable`) and expose the broker's [`ErrorCode`] (`code`). Errors of mutating calls also
@@ -54,8 +54,8 @@ mod erased;
 mod error;
 mod group;
 mod health;
+#[cfg(feature = "login")]
 mod login;
-mod login_file;
 mod metadata;
 mod pages;
 mod partitions;
@@ -66,10 +66,17 @@ mod queue;
 mod record;
 mod release;
 mod routes;
+mod runner;
 mod security;
 mod send_all;
+mod status;
+#[cfg(feature = "login")]
+pub mod target;
 mod tasks;
+mod telemetry;
+#[cfg(feature = "testing")]
 pub mod testing;
+mod topic;
 
 pub use admin::{
     AccessChanges, Admin, AuditResult, Backup, DefaultsMode, GroupList, NewTopic, OpenTransactions,
@@ -78,10 +85,13 @@ pub use admin::{
 pub use client::Client;
 pub use config::ClientConfig;
 pub use consumer::{Consumer, ConsumerConfig, OutOfRange, Position, Transport};
-pub use error::{AdminError, ConnectError, ConsumeError, GroupError, ProduceError, RequestError};
+pub use error::{
+    AdminError, BoxError, ConnectError, ConsumeError, GroupError, ProduceError, RequestError,
+};
 pub use group::{GroupConfig, GroupConsumer, Rebalance, StartAt};
 pub use health::Health;
-pub use login_file::{LoginFile, LoginFileError};
+#[cfg(feature = "login")]
+pub use login::{Credential, Credentials, LoginFile, LoginFileError};
 pub use partitions::OffsetSpec;
 pub use producer::{
     Delivery, Producer, ProducerConfig, TransactionError, TransactionalConfig,
@@ -92,7 +102,20 @@ pub use queue::{
     QueueMember, QueueReceipt, QueueRecord,
 };
 pub use record::{ConsumedBatch, ConsumedRecord, Delivered, ProducerRecord};
-pub use security::{Security, SecurityError};
+pub use runner::{Group, OnFailure, RunError, shutdown_signal};
+pub use security::Security;
+#[cfg(feature = "tls")]
+pub use security::SecurityError;
+pub use status::Status;
+#[cfg(feature = "avro")]
+pub use topic::Avro;
+#[cfg(feature = "json")]
+pub use topic::Json;
+pub use topic::{Format, FormatError, MessagePack, Nullable, Raw, Record, SendError, Topic};
+
+/// The TLS library, for [`Security::custom`].
+#[cfg(feature = "tls")]
+pub use tokio_rustls::rustls;
 
 /// The protocol crate: batches, messages, ids and error codes.
 pub use tidemark_protocol as protocol;

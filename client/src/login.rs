@@ -1,125 +1,211 @@
-//! Authenticates connections with SCRAM-SHA-256 (RFC 5802). The password is never sent, and
-//! authentication is mutual.
+//! Logs in on each new connection, with what a provider gives at that moment.
+//!
+//! Invariants:
+//! - A refusal is final unless the provider can change its credentials, and has had some accepted before.
+//! - A token is sent only over TLS.
+
+mod file;
+mod scram;
 
 use std::{
     fmt,
-    sync::{Arc, Mutex, PoisonError},
+    path::PathBuf,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
-use tidemark_protocol::{
-    messages::{AuthenticateRequest, Mechanism},
-    scram::{attribute, from_text, prove, to_text},
-};
-use tokio::{task::spawn_blocking, time::Instant};
-use uuid::Uuid;
+use futures_util::future::BoxFuture;
+use tidemark_protocol::{ErrorCode, messages::AuthenticateTokenRequest};
+use tokio::time::{Instant, timeout_at};
 
+pub use self::file::{LoginFile, LoginFileError};
+use self::scram::Scram;
 use crate::{
+    config::Settings,
     connection::Connection,
-    error::{ConnectError, RequestError},
+    error::{BoxError, ConnectError, RequestError},
 };
 
-const MECHANISM: Mechanism = Mechanism::ScramSha256;
-/// Most iterations that a broker may ask for: a false one could keep the client busy.
-const ITERATIONS_MAX: u32 = 1_000_000;
+/// A connection is replaced this long before the broker would close it. The broker grants a token one more minute.
+const RENEWAL_LEAD: Duration = Duration::from_secs(45);
 
-/// As whom a client logs in on each connection.
-pub(crate) struct Login {
-    user: String,
-    password: String,
-    /// The salted password, and for what it was computed: brokers ask for the same each time.
-    salted: Mutex<Option<(Challenge, Vec<u8>)>>,
-}
-
-/// What a broker asks the password to be salted with.
+/// What a client logs in with.
 #[derive(Clone, PartialEq, Eq)]
-struct Challenge {
-    salt: Vec<u8>,
-    iterations: u32,
+#[non_exhaustive]
+pub enum Credential {
+    /// For SCRAM-SHA-256: the password is not sent, and the broker has to prove that it knows the user.
+    Password { user: String, password: String },
+    /// An OAuth bearer token. It needs TLS, and brokers of 0.6.0 or later.
+    Token(String),
 }
 
-/// Passwords do not belong into logs.
-impl fmt::Debug for Login {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+type Provider = dyn Fn() -> BoxFuture<'static, Result<Credential, BoxError>> + Send + Sync;
+
+/// Where the [`Credential`] for each new connection comes from. A fixed one converts with `into()`.
+#[derive(Clone)]
+pub struct Credentials(Origin);
+
+#[derive(Clone)]
+enum Origin {
+    Fixed(Credential),
+    Provider(Arc<Provider>),
+}
+
+impl Credentials {
+    /// Calls `provider` for each new connection, so it should cache what is costly to get. Once a login has
+    /// succeeded, a refused one is retried, so that a rotation needs no restart.
+    ///
+    /// ```no_run
+    /// # use tidemark_client::{BoxError, Credential, Credentials};
+    /// # async fn from_vault(path: &str) -> Result<String, BoxError> { unimplemented!() }
+    /// let credentials = Credentials::from_fn(|| async {
+    ///     Ok(Credential::Password { user: "shop".into(), password: from_vault("shop").await? })
+    /// });
+    /// ```
+    pub fn from_fn<F>(provider: impl Fn() -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Credential, BoxError>> + Send + 'static,
+    {
+        Self(Origin::Provider(Arc::new(move || Box::pin(provider()))))
     }
+
+    /// The token that this file has at each connection, such as a projected token of Kubernetes.
+    pub fn token_file(path: impl Into<PathBuf>) -> Self {
+        Self::from_file(path.into(), |path| match tidemark_text::read(path) {
+            Ok(text) => Ok(Credential::Token(text.trim().to_owned())),
+            Err(error) => {
+                Err(format!("cannot read the token in {}: {error}", path.display()).into())
+            }
+        })
+    }
+
+    fn from_file(
+        path: PathBuf,
+        read: fn(&std::path::Path) -> Result<Credential, BoxError>,
+    ) -> Self {
+        Self::from_fn(move || {
+            let path = path.clone();
+            async move { tokio::task::spawn_blocking(move || read(&path)).await? }
+        })
+    }
+}
+
+impl From<Credential> for Credentials {
+    fn from(credential: Credential) -> Self {
+        Self(Origin::Fixed(credential))
+    }
+}
+
+/// The logins of one client.
+pub(crate) struct Login {
+    credentials: Credentials,
+    scram: Scram,
+    has_succeeded: AtomicBool,
 }
 
 impl Login {
-    pub(crate) fn new(user: String, password: String) -> Self {
-        Self { user, password, salted: Mutex::default() }
+    pub(crate) fn new(credentials: Credentials) -> Self {
+        Self { credentials, scram: Scram::default(), has_succeeded: AtomicBool::new(false) }
     }
 
-    /// Logs in on a new connection, within `limit`.
+    /// Returns when to replace the connection, if its login expires.
     pub(crate) async fn log_in(
-        self: &Arc<Self>,
+        &self,
         connection: &Connection,
         address: &Arc<str>,
-        limit: Duration,
-    ) -> Result<(), ConnectError> {
-        let deadline = Instant::now() + limit;
-        let refused = |reason: &str| ConnectError::LoginRefused {
-            address: address.clone(),
-            user: self.user.as_str().into(),
-            reason: reason.into(),
+        settings: &Settings,
+    ) -> Result<Option<Instant>, ConnectError> {
+        let deadline = Instant::now() + settings.connect_timeout;
+        let credential = self.obtain(deadline).await?;
+        let outcome = match &credential {
+            Credential::Password { user, password } => {
+                self.scram.log_in(connection, user, password, deadline).await.map(|()| None)
+            }
+            Credential::Token(_) if settings.security.tls.is_none() => {
+                let reason =
+                    "a token is only sent over TLS; name the CA certificates to trust".into();
+                return Err(ConnectError::Insecure { address: address.clone(), reason });
+            }
+            Credential::Token(token) => {
+                let request = AuthenticateTokenRequest { token: token.clone() };
+                let response = connection.ask(&request, deadline).await;
+                response.map(|it| Some(renewal(Duration::from_millis(it.lifetime_ms))))
+            }
         };
-        let ask = async |message: String| {
-            let request =
-                AuthenticateRequest { mechanism: MECHANISM, message: message.into_bytes() };
-            let answer = connection.request(&request, Vec::new(), Duration::ZERO, deadline).await;
-            let (answer, _) = answer.map_err(|error| match error {
-                RequestError::Refused(failure) if !failure.code.is_retriable() => {
-                    refused(&failure.message)
-                }
-                error => ConnectError::of_setup(&error, address, limit),
-            })?;
-            String::from_utf8(answer.message).map_err(|_| refused(NO_SCRAM))
-        };
-        let nonce = Uuid::new_v4().simple().to_string();
-        let user = self.user.replace('=', "=3D").replace(',', "=2C");
-        let first = format!("n={user},r={nonce}");
-        let challenge = ask(format!("n,,{first}")).await?;
-        let (both_nonces, wanted) = read(&challenge, &nonce).ok_or_else(|| refused(NO_SCRAM))?;
-        let salted = self.salt(wanted).await;
-        let before = format!("c={},r={both_nonces}", to_text(b"n,,"));
-        let (proof, signature) =
-            prove(MECHANISM, &salted, &format!("{first},{challenge},{before}"));
-        let last = ask(format!("{before},p={}", to_text(&proof))).await?;
-        if attribute(&last, 'v').and_then(from_text) != Some(signature) {
-            return Err(refused("the broker's SCRAM signature is invalid: it may be an impostor"));
+        match outcome {
+            Ok(renewal) => {
+                self.has_succeeded.store(true, Ordering::Relaxed);
+                Ok(renewal.and_then(|after| Instant::now().checked_add(after)))
+            }
+            Err(RequestError::Refused(failure)) if failure.code == ErrorCode::UnsupportedApi => {
+                let reason =
+                    "brokers before 0.6.0 accept tokens only from Kafka clients; upgrade them";
+                Err(self.refusal(address, &credential, reason))
+            }
+            Err(RequestError::Refused(failure)) if !failure.code.is_retriable() => {
+                Err(self.refusal(address, &credential, &failure.message))
+            }
+            Err(error) => Err(ConnectError::of_setup(&error, address, settings.connect_timeout)),
         }
-        Ok(())
     }
 
-    /// Computes the salted password, which takes milliseconds, or takes that of the last login.
-    async fn salt(self: &Arc<Self>, wanted: Challenge) -> Vec<u8> {
-        let last = |this: &Self| this.salted.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some((for_what, salted)) = last(self)
-            && for_what == wanted
-        {
-            return salted;
+    async fn obtain(&self, deadline: Instant) -> Result<Credential, ConnectError> {
+        let obtained = match &self.credentials.0 {
+            Origin::Fixed(credential) => return Ok(credential.clone()),
+            Origin::Provider(provider) => timeout_at(deadline, provider()).await,
+        };
+        let obtained = obtained.unwrap_or_else(|_| Err("their provider did not respond".into()));
+        obtained.map_err(|error| ConnectError::NoCredentials { reason: error.to_string().into() })
+    }
+
+    fn refusal(&self, address: &Arc<str>, credential: &Credential, reason: &str) -> ConnectError {
+        let user = match credential {
+            Credential::Password { user, .. } => user.as_str(),
+            Credential::Token(_) => "the token's holder",
+        };
+        let (address, user, reason) = (address.clone(), user.into(), reason.into());
+        let may_change = matches!(self.credentials.0, Origin::Provider(_));
+        if may_change && self.has_succeeded.load(Ordering::Relaxed) {
+            ConnectError::CredentialsOutdated { address, user, reason }
+        } else {
+            ConnectError::LoginRefused { address, user, reason }
         }
-        let this = Arc::clone(self);
-        let salting = spawn_blocking(move || {
-            let password = this.password.as_bytes();
-            let salted = MECHANISM.salt(password, &wanted.salt, wanted.iterations);
-            let mut last = this.salted.lock().unwrap_or_else(PoisonError::into_inner);
-            *last = Some((wanted, salted.clone()));
-            salted
-        });
-        salting.await.expect("salting does not panic")
     }
 }
 
-const NO_SCRAM: &str = "the broker's response is not a valid SCRAM message";
+/// After how long to replace a connection with this lifetime.
+fn renewal(lifetime: Duration) -> Duration {
+    lifetime.saturating_sub(RENEWAL_LEAD).max(lifetime / 2)
+}
 
-/// Both nonces, and how to salt the password. `None`: the message is wrong, or answers another one.
-fn read<'m>(challenge: &'m str, nonce: &str) -> Option<(&'m str, Challenge)> {
-    let nonces = attribute(challenge, 'r').filter(|nonces| nonces.starts_with(nonce))?;
-    let salt = attribute(challenge, 's').and_then(from_text)?;
-    let iterations = attribute(challenge, 'i')?.parse().ok();
-    let iterations = iterations.filter(|count| (1..=ITERATIONS_MAX).contains(count))?;
-    (nonces.len() > nonce.len()).then_some((nonces, Challenge { salt, iterations }))
+/// Secrets do not belong into logs.
+impl fmt::Debug for Credential {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Password { user, .. } => {
+                out.debug_struct("Password").field("user", user).finish_non_exhaustive()
+            }
+            Self::Token(_) => out.debug_tuple("Token").finish_non_exhaustive(),
+        }
+    }
+}
+
+impl fmt::Debug for Credentials {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.0 {
+            Origin::Fixed(credential) => credential.fmt(out),
+            Origin::Provider(_) => out.write_str("Provider"),
+        }
+    }
+}
+
+impl fmt::Debug for Login {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.credentials.fmt(out)
+    }
 }
 
 #[cfg(test)]
@@ -127,24 +213,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_challenge_that_is_not_for_this_login_is_none() {
-        assert!(read("r=abcd,s=AAAA,i=4096", "abc").is_some());
-        for wrong in [
-            "",
-            "r=abc,s=AAAA,i=4096",
-            "r=xabc,s=AAAA,i=4096",
-            "r=abcd,s=?,i=4096",
-            "r=abcd,s=AAAA,i=0",
-            "r=abcd,s=AAAA,i=1000001",
-            "r=abcd,s=AAAA",
-        ] {
-            assert!(read(wrong, "abc").is_none(), "{wrong}");
+    fn secrets_do_not_show_in_debug_texts() {
+        let password = Credential::Password { user: "shop".into(), password: "secret".into() };
+        for credential in [password, Credential::Token("secret".into())] {
+            assert!(!format!("{:?}", Login::new(credential.into())).contains("secret"));
         }
-    }
-
-    #[test]
-    fn the_password_does_not_show_in_debug_texts() {
-        let login = Login::new("shop".to_owned(), "secret".to_owned());
-        assert_eq!(format!("{login:?}"), "Login { user: \"shop\", .. }");
     }
 }

@@ -84,6 +84,10 @@ impl Metadata {
         self.topics.get(name)
     }
 
+    pub(crate) fn topics(&self) -> impl Iterator<Item = &Arc<Topic>> {
+        self.topics.values()
+    }
+
     pub(crate) fn broker(&self, id: BrokerId) -> Option<&Arc<str>> {
         self.brokers.get(&id)
     }

@@ -22,7 +22,7 @@ use crate::{
     error::{ConnectError, RequestError},
     release::require_supported,
     routes::Expected,
-    tasks,
+    tasks, telemetry,
 };
 
 /// The head start of a direct connection over a relayed one.
@@ -71,7 +71,7 @@ impl Pool {
     ) -> Result<Arc<Connection>, ConnectError> {
         let slot = self.slots().entry(address.clone()).or_default().clone();
         let mut link = slot.0.lock().await;
-        if let Some(connection) = link.connection.as_ref().filter(|held| !held.is_lost()) {
+        if let Some(connection) = link.connection.as_ref().filter(|held| held.is_usable()) {
             return Ok(connection.clone());
         }
         link.connection = None;
@@ -85,6 +85,10 @@ impl Pool {
                 Ok(connection)
             }
             Err(error) => {
+                telemetry::connection_failed();
+                if link.failures == 0 && matches!(error, ConnectError::CredentialsOutdated { .. }) {
+                    tracing::warn!(%error, "waiting for new credentials");
+                }
                 link.failures = link.failures.saturating_add(1);
                 let pause = self.config.retry_schedule().pause(link.failures, tasks::random_u64());
                 link.not_before = Some(Instant::now() + pause);
@@ -191,10 +195,12 @@ impl Pool {
     }
 
     async fn open_directly(&self, address: &Arc<str>) -> Result<Connection, ConnectError> {
-        let connection = Connection::open(address, &self.config).await?;
+        #[cfg_attr(not(feature = "login"), expect(unused_mut, reason = "only a login expires"))]
+        let mut connection = Connection::open(address, &self.config).await?;
         require_supported(&connection, address, self.config.connect_timeout).await?;
+        #[cfg(feature = "login")]
         if let Some(login) = &self.config.login {
-            login.log_in(&connection, address, self.config.connect_timeout).await?;
+            connection.renew_at = login.log_in(&connection, address, &self.config).await?;
         }
         if let Some(actor) = &self.config.actor {
             // Only the audit log needs it. If the connection has failed, the next request reports that.

@@ -6,6 +6,7 @@
 //! carry several batches per partition, so one in-flight request per partition keeps a fast link
 //! busy and preserves ordering across retries.
 
+mod batch;
 mod config;
 mod delivery;
 mod dispatch;
@@ -19,7 +20,10 @@ mod transactional;
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_protocol::{api::Api, limits::BATCH_BYTES_MAX};
+use tidemark_protocol::{
+    api::Api,
+    limits::{BATCH_BYTES_MAX, RECORD_HEADERS_MAX},
+};
 use tokio::{
     sync::{AcquireError, TryAcquireError},
     task::JoinHandle,
@@ -45,8 +49,8 @@ const BATCH_OVERHEAD_BYTES: usize = 61;
 
 /// Writes records to topics. Made by [`crate::Client::producer`].
 ///
-/// Share one producer among all tasks that write: every method takes `&self`. Records that one task
-/// sends to a partition are written in that order.
+/// Clones are cheap, and share one buffer. Records that one task sends to a partition are written in that
+/// order. If the broker refuses a record, as one without a key in a compacted topic, only that record fails.
 ///
 /// # When a leader fails
 /// The producer finds the new leader and sends the records again, in the same order. It cannot know
@@ -72,7 +76,8 @@ const BATCH_OVERHEAD_BYTES: usize = 61;
 /// # Examples
 ///
 /// ```
-/// # use tidemark_client::{Client, ClientConfig, NewTopic, testing::FakeBroker};
+/// # use tidemark_client::{Client, ClientConfig, NewTopic};
+/// # use tidemark_fake::FakeBroker;
 /// use tidemark_client::{ProducerConfig, ProducerRecord};
 /// # #[tokio::main(flavor = "current_thread")]
 /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -88,11 +93,18 @@ const BATCH_OVERHEAD_BYTES: usize = 61;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Producer {
     shared: Arc<Shared>,
+    sender: Arc<SenderTask>,
+}
+
+/// Stops the sender when the last clone of its producer is gone.
+#[derive(Debug)]
+struct SenderTask {
+    shared: Arc<Shared>,
     stop: CancellationToken,
-    sender: Option<JoinHandle<()>>,
+    task: JoinHandle<()>,
 }
 
 impl Producer {
@@ -112,8 +124,8 @@ impl Producer {
         let shared = Arc::new(Shared::new(cluster, config, transactional_id));
         let stop = CancellationToken::new();
         let sending = sender::run(shared.clone(), stop.clone());
-        let sender = Some(tasks::spawn("producer-sender", "", sending));
-        Self { shared, stop, sender }
+        let task = tasks::spawn("producer-sender", "", sending);
+        Self { sender: Arc::new(SenderTask { shared: shared.clone(), stop, task }), shared }
     }
 
     /// Puts a record into the buffer, and waits while the buffer is full. The first record for a
@@ -149,8 +161,7 @@ impl Producer {
         let guard = self.shared.skip_linger();
         for queue in self.shared.queues() {
             for outcome in queue.outcomes() {
-                // The failure itself is recorded elsewhere; only the end of the wait matters here.
-                drop(outcome.done().await);
+                outcome.settled().await;
             }
         }
         drop(guard);
@@ -176,13 +187,13 @@ impl Producer {
         obstacles.max_by_key(|(waited, _)| *waited)
     }
 
-    /// Flushes, then stops the sender. Errors are those of [`Producer::flush`].
-    pub async fn close(mut self) -> Result<(), ProduceError> {
+    /// Flushes, and then stops the sender unless the producer has other clones. Errors are those of [`Producer::flush`].
+    pub async fn close(self) -> Result<(), ProduceError> {
         let flushed = self.flush().await;
-        self.stop.cancel();
-        if let Some(sender) = self.sender.take() {
-            // The sender stops when cancelled; if it panicked, the flush has failed already.
-            drop(sender.await);
+        if let Some(mut sender) = Arc::into_inner(self.sender) {
+            sender.stop.cancel();
+            // If the sender has panicked, the flush has failed already.
+            drop((&mut sender.task).await);
         }
         flushed
     }
@@ -203,6 +214,10 @@ impl Producer {
 
     /// Bytes of the buffer that the record will take.
     fn bytes_of(&self, record: &ProducerRecord) -> Result<u32, ProduceError> {
+        if record.headers.len() > RECORD_HEADERS_MAX {
+            let detail = format!("a record has at most {RECORD_HEADERS_MAX} headers").into();
+            return Err(ProduceError::InvalidBatch { detail });
+        }
         let bytes = record.batch_bytes_max();
         let max = self.shared.config.buffer_bytes.min(BATCH_BYTES_MAX - BATCH_OVERHEAD_BYTES);
         let fits = u32::try_from(bytes).ok().filter(|_| bytes <= max);
@@ -250,14 +265,11 @@ impl Producer {
     }
 }
 
-impl Drop for Producer {
+impl Drop for SenderTask {
     fn drop(&mut self) {
-        let unsettled_bytes = self.shared.unsettled_bytes();
-        if self.sender.is_some() && unsettled_bytes > 0 {
-            tracing::warn!(
-                unsettled_bytes,
-                "a producer was dropped without close(): records may be lost"
-            );
+        let mut outcomes = self.shared.queues().into_iter().flat_map(|queue| queue.outcomes());
+        if outcomes.any(|outcome| !outcome.is_set()) {
+            tracing::warn!("a producer was dropped without close(): records may be lost");
         }
         self.stop.cancel();
     }

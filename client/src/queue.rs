@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::{Stream, future::join_all};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure,
     api::Request as _,
@@ -44,6 +44,9 @@ use crate::{
 const ACKNOWLEDGEMENTS_MAX: usize = 10_000;
 /// After this long without a response to an acknowledgement, the client checks whether the broker still leads.
 const SILENCE: Duration = Duration::from_millis(500);
+
+/// A stream reports an unreachable cluster after this long.
+const STREAM_WAIT: Duration = Duration::from_secs(30);
 
 /// Settings of a [`Queue`]. Retries, dead letters, order and delay are settings of the group: see
 /// [`Admin::alter_queue`](crate::Admin::alter_queue).
@@ -221,6 +224,18 @@ impl Queue {
         max_wait: Duration,
     ) -> Result<Vec<QueueBatch>, ConsumeError> {
         self.0.receive(max_records, max_wait).await
+    }
+
+    /// An endless stream of records, which locks each only when it is asked for. After an error the stream continues.
+    pub fn stream(&self) -> impl Stream<Item = Result<QueueRecord, ConsumeError>> + use<> {
+        futures_util::stream::unfold(self.clone(), |queue| async move {
+            loop {
+                let received = queue.receive(1, STREAM_WAIT).await.map(|mut records| records.pop());
+                if let Some(item) = received.transpose() {
+                    return Some((item, queue));
+                }
+            }
+        })
     }
 
     /// Finishes a record. Once this has succeeded, the record is never delivered again. Fails like

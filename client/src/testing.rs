@@ -1,367 +1,236 @@
-//! An in-memory broker for testing applications that use this crate.
+//! Real brokers for the tests of an application, as child processes of `tidemarkd --dev`.
 //!
-//! It speaks the native protocol over a real loopback socket, and injects faults on demand: see
-//! [`Fault`]. Several brokers can form a cluster ([`FakeBroker::join`]), in which the test chooses
-//! the leaders. They store nothing on disk, share their logs instead of replicating them, and
-//! reject most admin requests.
-
-mod coordinator;
-mod log;
-mod serve;
+//! ```no_run
+//! # use tidemark_client::{BoxError, NewTopic, ProducerRecord, testing::Cluster};
+//! # async fn test() -> Result<(), BoxError> {
+//! let mut cluster = Cluster::start(3).await?;
+//! let client = cluster.client().await?;
+//! client.admin().create_topic(NewTopic::new("orders")).await?;
+//! let killed = cluster.kill_leader("orders", 0).await?;
+//! client.send(ProducerRecord::to("orders").value("two teas")).await?;
+//! cluster.restart(killed).await?;
+//! # Ok(())
+//! # }
+//! ```
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    env,
+    ffi::OsStr,
     io,
-    net::SocketAddr,
-    sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicI64, Ordering},
-    },
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use tidemark_protocol::{
-    BrokerId, ErrorCode, Offset, TopicPartition,
-    api::Api,
-    messages::{BrokerMetadata, ProducerIdentity},
+use serde::Deserialize;
+use tidemark_protocol::{BrokerId, PartitionIndex};
+use tokio::{
+    io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, Lines},
+    process::{Child, ChildStdout, Command},
+    task::JoinHandle,
+    time::timeout,
 };
-use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::tasks;
-use coordinator::CoordinatorState;
-use log::Topics;
+use crate::{Client, ClientConfig, Security, tasks};
 
-/// A failure of the next request of an API. Each happens once.
+/// Names the directory with `tidemarkd` and `tidemark`. Without it, they are looked up on `PATH`.
+const BINARIES: &str = "TIDEMARK_BINARIES";
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// A temporary cluster on free loopback ports. It stops and deletes its data when this is dropped, or the process ends.
+#[derive(Debug)]
+pub struct Cluster {
+    /// It ends when its standard input closes.
+    child: Child,
+    responses: Lines<BufReader<ChildStdout>>,
+    binaries: PathBuf,
+    report: Report,
+    logs: Arc<Mutex<String>>,
+    logging: JoinHandle<()>,
+}
+
+/// How to start a [`Cluster`].
 #[derive(Clone, Debug)]
-pub enum Fault {
-    /// The broker refuses the whole request.
-    Refuse(ErrorCode),
-    /// The broker refuses the first partition of the request, and does nothing for it.
-    RefuseFirstPartition(ErrorCode),
-    /// The connection breaks before the request is carried out.
-    BreakBefore,
-    /// The request is carried out, and the connection breaks before the answer.
-    BreakAfter,
-    /// The request is carried out and answered this much later.
-    Delay(Duration),
-    /// The request is neither carried out nor answered.
-    Swallow,
+#[must_use]
+pub struct Options {
+    flags: Vec<String>,
+    binaries: PathBuf,
 }
 
-/// A running broker. Stops when it is dropped.
-///
-/// ```
-/// # use tidemark_client::{Client, ClientConfig, ErrorCode, NewTopic};
-/// use tidemark_client::{protocol::message::Api, testing::{FakeBroker, Fault}};
-///
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let broker = FakeBroker::start().await?;
-/// let client = Client::connect(ClientConfig::new(broker.address())).await?;
-///
-/// broker.inject(Api::CreateTopic, Fault::Refuse(ErrorCode::DiskFull));
-/// client.admin().create_topic(NewTopic::new("orders")).await?; // retried
-/// assert_eq!(broker.requests(Api::CreateTopic), 2);
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Debug)]
-pub struct FakeBroker {
-    address: SocketAddr,
-    state: Arc<BrokerState>,
-    listening: Option<Listening>,
+/// What `tidemarkd --dev` prints at its start, and after each command.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Report {
+    bootstrap_servers: String,
+    security_dir: Option<PathBuf>,
+    ca_file: Option<PathBuf>,
+    node: BrokerId,
+    error: Option<String>,
 }
 
-/// The task that accepts connections. Ends when this is dropped.
-#[derive(Debug)]
-struct Listening {
-    task: JoinHandle<()>,
-    stop: DropGuard,
-}
-
-/// State that all brokers of a cluster share.
-#[derive(Debug)]
-struct Shared {
-    topics: Mutex<Topics>,
-    members: Mutex<Members>,
-    /// Counts changes of logs and leaders; notifies fetches and subscriptions that wait.
-    changes: watch::Sender<u64>,
-    /// The next producer id.
-    producers: AtomicI64,
-}
-
-/// The brokers of a cluster, for its metadata.
-#[derive(Clone, Debug)]
-struct Members {
-    brokers: BTreeMap<BrokerId, BrokerMetadata>,
-    controller: Option<BrokerId>,
-    metadata_index: u64,
-}
-
-/// State that all connections of one broker share.
-#[derive(Debug)]
-struct BrokerState {
-    id: BrokerId,
-    shared: Arc<Shared>,
-    faults: Mutex<BTreeMap<Api, VecDeque<Fault>>>,
-    requests: Mutex<BTreeMap<Api, usize>>,
-    coordinator: Mutex<CoordinatorState>,
-    /// While true, the broker accepts connections but answers nothing.
-    paused: watch::Sender<bool>,
-    connections: watch::Sender<usize>,
-    /// Cancelled to break every open connection, then replaced.
-    connected: Mutex<CancellationToken>,
-}
-
-impl FakeBroker {
-    /// Starts a cluster of one broker, with id 1, on a free port of the loopback interface. It
-    /// leads every partition and is the controller.
-    pub async fn start() -> io::Result<Self> {
-        let members = Members { brokers: BTreeMap::new(), controller: Some(1), metadata_index: 0 };
-        let shared = Shared {
-            topics: Mutex::default(),
-            members: Mutex::new(members),
-            changes: watch::Sender::new(0),
-            producers: AtomicI64::new(0),
-        };
-        Self::start_in(Arc::new(shared)).await
+impl Options {
+    /// From 1 to 9 nodes. A failover needs at least 3.
+    pub fn nodes(nodes: u16) -> Self {
+        let binaries = env::var_os(BINARIES).map_or_default(PathBuf::from);
+        Self { flags: vec![format!("--nodes={nodes}")], binaries }
     }
 
-    /// Starts another broker in the same cluster, with the next free id.
-    pub async fn join(&self) -> io::Result<Self> {
-        Self::start_in(Arc::clone(&self.state.shared)).await
+    /// Requires TLS, a login and ACLs. [`Cluster::cli`] then acts as the administrator, and can create users.
+    pub fn secure(mut self) -> Self {
+        self.flags.push("--secure".to_owned());
+        self
     }
 
-    async fn start_in(shared: Arc<Shared>) -> io::Result<Self> {
-        let listener = TcpListener::bind("127.0.0.1:0").await?;
-        let address = listener.local_addr()?;
-        let id = shared.change_members(|members| {
-            let id = members.brokers.keys().max().map_or(1, |last| last + 1);
-            let (host, port) = (address.ip().to_string(), address.port());
-            let broker = BrokerMetadata { id, host, port, ..BrokerMetadata::default() };
-            members.brokers.insert(id, broker);
-            id
-        });
-        let mut broker = Self { address, state: BrokerState::new(id, shared), listening: None };
-        broker.listen(listener);
-        Ok(broker)
+    /// A broker setting for all nodes, such as `default_partitions`.
+    pub fn setting(mut self, name: &str, value: &str) -> Self {
+        self.flags.push(format!("--{}={value}", name.replace('_', "-")));
+        self
     }
 
-    /// The broker's address, `host:port`, for [`crate::ClientConfig`].
-    pub fn address(&self) -> String {
-        self.address.to_string()
+    /// The directory with `tidemarkd` and `tidemark`. Default: `TIDEMARK_BINARIES`, or else `PATH` is searched.
+    pub fn binaries(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.binaries = directory.into();
+        self
     }
 
-    /// The broker's id.
-    pub fn id(&self) -> BrokerId {
-        self.state.id
-    }
-
-    /// Makes this broker the leader of a partition, in the next leader epoch.
-    pub fn lead(&self, topic: &str, partition: u32) {
-        self.state.shared.set_leader(topic, partition, Some(self.id()));
-    }
-
-    /// Leaves a partition without a leader, in the next leader epoch.
-    pub fn depose(&self, topic: &str, partition: u32) {
-        self.state.shared.set_leader(topic, partition, None);
-    }
-
-    /// Makes this broker the active controller.
-    pub fn control(&self) {
-        self.state.shared.change_members(|members| members.controller = Some(self.id()));
-    }
-
-    /// Makes a node that is no broker the active controller, so that clients cannot connect to it.
-    pub fn use_dedicated_controller(&self) {
-        self.state.shared.change_members(|members| members.controller = Some(BrokerId::MAX));
-    }
-
-    /// Marks this broker as fenced, or not, in the metadata. It serves requests either way.
-    pub fn fence(&self, fenced: bool) {
-        self.state.shared.change_members(|members| {
-            if let Some(broker) = members.brokers.get_mut(&self.state.id) {
-                broker.fenced = fenced;
+    /// Returns when the cluster is ready.
+    pub async fn start(self) -> io::Result<Cluster> {
+        let program = self.binaries.join("tidemarkd");
+        let mut command = Command::new(&program);
+        command.arg("--dev").args(self.flags);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut child = command.spawn().map_err(|error| not_started(&program, &error))?;
+        let responses = BufReader::new(child.stdout.take().expect("it is piped")).lines();
+        let mut lines = BufReader::new(child.stderr.take().expect("it is piped")).lines();
+        let logs = Arc::<Mutex<String>>::default();
+        let collected = logs.clone();
+        let logging = tasks::spawn("dev-logs", "", async move {
+            while let Ok(Some(line)) = lines.next_line().await {
+                collected.lock().unwrap_or_else(PoisonError::into_inner).extend([&line, "\n"]);
             }
         });
+        let report = Report::default();
+        let mut cluster =
+            Cluster { child, responses, binaries: self.binaries, report, logs, logging };
+        cluster.report = cluster.response().await?;
+        Ok(cluster)
+    }
+}
+
+impl Cluster {
+    /// Starts this many nodes with the default [`Options`].
+    pub async fn start(nodes: u16) -> io::Result<Self> {
+        Options::nodes(nodes).start().await
     }
 
-    /// Pauses or continues the broker, like `SIGSTOP` and `SIGCONT`: connections stay open, and no
-    /// request is answered.
-    pub fn pause(&self, paused: bool) {
-        self.state.paused.send_replace(paused);
+    /// The addresses of all nodes, as [`ClientConfig::new`] and `TIDEMARK_BROKERS` take them.
+    pub fn brokers(&self) -> &str {
+        &self.report.bootstrap_servers
     }
 
-    /// Makes the next request of this API fail. Further faults queue up for the requests after it.
-    pub fn inject(&self, api: Api, fault: Fault) {
-        locked(&self.state.faults).entry(api).or_default().push_back(fault);
+    /// The CA certificate of a secure cluster.
+    pub fn ca_file(&self) -> Option<&Path> {
+        self.report.ca_file.as_deref()
     }
 
-    /// How many requests of this API the broker has received.
-    pub fn requests(&self, api: Api) -> usize {
-        locked(&self.state.requests).get(&api).copied().unwrap_or(0)
+    /// Connects without a login, which a secure cluster refuses.
+    pub async fn client(&self) -> io::Result<Client> {
+        let ca = self.ca_file().map(std::fs::read).transpose()?;
+        let security =
+            ca.map(|ca| Security::trusting(&ca)).transpose().map_err(io::Error::other)?;
+        let config = ClientConfig::new(self.brokers());
+        Client::connect_with(config, security.unwrap_or_default()).await.map_err(io::Error::other)
     }
 
-    /// How many connections are open.
-    pub fn connections(&self) -> usize {
-        *self.state.connections.borrow()
-    }
-
-    /// Waits until every connection is closed.
-    pub async fn all_closed(&self) {
-        let mut connections = self.state.connections.subscribe();
-        // The sender lives as long as `self`.
-        drop(connections.wait_for(|count| *count == 0).await);
-    }
-
-    /// Breaks every connection. The broker accepts new ones.
-    pub fn break_connections(&self) {
-        self.state.break_connections();
-    }
-
-    /// Breaks every connection and accepts none until [`FakeBroker::resume`]. Keeps the logs.
-    pub async fn stop(&mut self) {
-        if let Some(Listening { task, stop }) = self.listening.take() {
-            drop(stop);
-            // The port is free once the task has ended; how it ended does not matter.
-            drop(task.await);
+    /// Runs `tidemark` with these arguments, and returns its standard output. Fails unless it exits with 0.
+    pub async fn cli(
+        &self,
+        arguments: impl IntoIterator<Item: AsRef<OsStr>>,
+    ) -> io::Result<String> {
+        let program = self.binaries.join("tidemark");
+        let mut command = Command::new(&program);
+        let is_foreign = |name: &OsStr| !name.as_encoded_bytes().starts_with(b"TIDEMARK_");
+        command.env_clear().envs(env::vars_os().filter(|(name, _)| is_foreign(name)));
+        command.env("TIDEMARK_BROKERS", self.brokers()).env("TIDEMARK_PROFILE", "none");
+        command.envs(self.report.security_dir.iter().map(|dir| ("TIDEMARK_SECURITY_DIR", dir)));
+        let output = command.args(arguments).stdin(Stdio::null()).kill_on_drop(true).output().await;
+        let output = output.map_err(|error| not_started(&program, &error))?;
+        if !output.status.success() {
+            let error = String::from_utf8_lossy(&output.stderr);
+            return Err(io::Error::other(format!(
+                "tidemark has failed ({}): {error}",
+                output.status
+            )));
         }
-        self.state.break_connections();
+        String::from_utf8(output.stdout).map_err(io::Error::other)
     }
 
-    /// Breaks every connection and cuts the broker off from its cluster. Clients may connect again;
-    /// the broker then shows them the cluster as it was, whatever the others decide. It
-    /// acknowledges no writes.
-    pub async fn cut_off(&mut self) -> io::Result<()> {
-        self.stop().await;
-        let shared = &self.state.shared;
-        let alone = Shared {
-            topics: Mutex::new(locked(&shared.topics).clone()),
-            members: Mutex::new(locked(&shared.members).clone()),
-            changes: watch::Sender::new(0),
-            producers: AtomicI64::new(shared.producers.load(Ordering::Relaxed)),
+    /// Kills the leader of a partition, as a crash would, and returns its id.
+    pub async fn kill_leader(
+        &mut self,
+        topic: &str,
+        partition: PartitionIndex,
+    ) -> io::Result<BrokerId> {
+        self.command(format!("kill-leader {topic} {partition}")).await
+    }
+
+    /// Suspends the leader of a partition, and returns its id. Like a hung host, it keeps its connections open.
+    pub async fn pause_leader(
+        &mut self,
+        topic: &str,
+        partition: PartitionIndex,
+    ) -> io::Result<BrokerId> {
+        self.command(format!("pause-leader {topic} {partition}")).await
+    }
+
+    /// Nodes have the ids from 1 on.
+    pub async fn kill(&mut self, node: BrokerId) -> io::Result<()> {
+        self.command(format!("kill {node}")).await.map(drop)
+    }
+
+    pub async fn pause(&mut self, node: BrokerId) -> io::Result<()> {
+        self.command(format!("pause {node}")).await.map(drop)
+    }
+
+    /// Starts a killed node with its data, and waits until it has caught up.
+    pub async fn restart(&mut self, node: BrokerId) -> io::Result<()> {
+        self.command(format!("start {node}")).await.map(drop)
+    }
+
+    /// Lets a paused node continue, and waits until it has caught up.
+    pub async fn resume(&mut self, node: BrokerId) -> io::Result<()> {
+        self.command(format!("resume {node}")).await.map(drop)
+    }
+
+    /// The nodes' warnings so far, and why they have rejected requests.
+    pub fn logs(&self) -> String {
+        self.logs.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    async fn command(&mut self, line: String) -> io::Result<BrokerId> {
+        self.child.stdin.as_mut().expect("it is piped").write_all((line + "\n").as_bytes()).await?;
+        Ok(self.response().await?.node)
+    }
+
+    async fn response(&mut self) -> io::Result<Report> {
+        let problem = match timeout(TIMEOUT, self.responses.next_line()).await {
+            Ok(Ok(Some(line))) => {
+                let report: Report = serde_json::from_str(&line)?;
+                return report.error.clone().map_or(Ok(report), |it| Err(io::Error::other(it)));
+            }
+            Ok(_) => {
+                // Its last lines say why.
+                drop(timeout(TIMEOUT, &mut self.logging).await);
+                "has ended"
+            }
+            Err(_) => "has not responded for a minute",
         };
-        self.state = BrokerState::new(self.id(), Arc::new(alone));
-        locked(&self.state.faults).insert(Api::Produce, vec![Fault::Swallow; 1000].into());
-        self.resume()
-    }
-
-    /// Accepts connections again, on the same port.
-    pub fn resume(&mut self) -> io::Result<()> {
-        let socket = tokio::net::TcpSocket::new_v4()?;
-        socket.set_reuseaddr(true)?;
-        socket.bind(self.address)?;
-        self.listen(socket.listen(128)?);
-        Ok(())
-    }
-
-    /// Deletes the records below `offset`, as retention would.
-    pub fn trim(&self, topic: &str, partition: u32, offset: u64) {
-        locked(&self.state.shared.topics).trim(topic, partition, offset);
-    }
-
-    /// The stored batches of a partition, in order.
-    pub fn stored(&self, topic: &str, partition: u32) -> Vec<tidemark_protocol::batch::Batch> {
-        locked(&self.state.shared.topics).stored(topic, partition)
-    }
-
-    /// The offsets that producers have committed in transactions here, with the producer's
-    /// identity, in the order of the commits.
-    pub fn transactional_offsets(&self) -> Vec<(ProducerIdentity, Offset)> {
-        locked(&self.state.coordinator).transactional_offsets.clone()
-    }
-
-    /// Assigns these partitions, and no others, to every member of a group that this broker
-    /// coordinates. Before the first call the broker refuses groups.
-    pub fn assign<'a>(&self, partitions: impl IntoIterator<Item = (&'a str, u32)>) {
-        let topics = locked(&self.state.shared.topics);
-        let named = partitions.into_iter().filter_map(|(topic, partition)| {
-            Some(TopicPartition { topic_id: topics.id_of(topic)?, partition })
-        });
-        let assigned = named.collect();
-        drop(topics);
-        locked(&self.state.coordinator).assigned = Some(assigned);
-    }
-
-    /// The partitions that a group's member reported as its own in its last heartbeat.
-    pub fn owned(&self) -> Vec<TopicPartition> {
-        locked(&self.state.coordinator).owned.clone()
-    }
-
-    /// The offsets committed for groups here, in the order of the commits.
-    pub fn group_offsets(&self) -> Vec<(TopicPartition, Offset)> {
-        locked(&self.state.coordinator).group_offsets.clone()
-    }
-
-    fn listen(&mut self, listener: TcpListener) {
-        let stop = CancellationToken::new();
-        let accepting = serve::accept(listener, self.state.clone(), stop.clone());
-        let task = tasks::spawn("fake-broker", "", accepting);
-        self.listening = Some(Listening { task, stop: stop.drop_guard() });
+        Err(io::Error::other(format!("tidemarkd {problem}: {}", self.logs())))
     }
 }
 
-impl Drop for FakeBroker {
-    fn drop(&mut self) {
-        self.state.break_connections();
-    }
-}
-
-impl BrokerState {
-    fn new(id: BrokerId, shared: Arc<Shared>) -> Arc<Self> {
-        Arc::new(Self {
-            id,
-            shared,
-            faults: Mutex::default(),
-            requests: Mutex::default(),
-            coordinator: Mutex::default(),
-            paused: watch::Sender::new(false),
-            connections: watch::Sender::new(0),
-            connected: Mutex::default(),
-        })
-    }
-
-    fn break_connections(&self) {
-        std::mem::take(&mut *locked(&self.connected)).cancel();
-    }
-
-    /// Counts a request and takes its fault.
-    fn receive(&self, api: Api) -> Option<Fault> {
-        *locked(&self.requests).entry(api).or_default() += 1;
-        locked(&self.faults).get_mut(&api).and_then(VecDeque::pop_front)
-    }
-
-    /// Waits until the broker is not paused.
-    async fn wait_unpaused(&self) {
-        let mut paused = self.paused.subscribe();
-        // The sender lives as long as `self`.
-        drop(paused.wait_for(|paused| !paused).await);
-    }
-}
-
-impl Shared {
-    fn next_producer_id(&self) -> i64 {
-        self.producers.fetch_add(1, Ordering::Relaxed)
-    }
-
-    fn changed(&self) {
-        self.changes.send_modify(|count| *count += 1);
-    }
-
-    fn change_members<T>(&self, change: impl FnOnce(&mut Members) -> T) -> T {
-        let mut members = locked(&self.members);
-        members.metadata_index += 1;
-        change(&mut members)
-    }
-
-    fn set_leader(&self, topic: &str, partition: u32, leader: Option<BrokerId>) {
-        locked(&self.topics).set_leader(topic, partition, leader);
-        self.change_members(|_| {});
-        self.changed();
-    }
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+fn not_started(program: &Path, error: &io::Error) -> io::Error {
+    let cure = format!("put Tidemark's programs on PATH, or set {BINARIES} to their directory");
+    io::Error::new(error.kind(), format!("cannot run {}: {error}; {cure}", program.display()))
 }

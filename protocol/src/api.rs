@@ -272,4 +272,6 @@ apis! {
     CheckRight = 158, "check_right": CheckRightRequest => CheckRightResponse;
     /// Keep the feature level from rising by itself.
     PinLevel = 159, "pin_level": PinLevelRequest => PinLevelResponse;
+    /// Log in with an OAuth token.
+    AuthenticateToken = 160, "authenticate_token": AuthenticateTokenRequest => AuthenticateTokenResponse;
 }

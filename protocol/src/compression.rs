@@ -1,14 +1,16 @@
 //! The four compression codecs of record batches, with limits on the decompressed size.
 //!
 //! A declared size is never trusted: the output buffer grows as data is produced, up to the
-//! caller's limit.
+//! caller's limit. Each codec is a Cargo feature of its name.
 
+#[cfg(feature = "snappy")]
 mod snappy;
+#[cfg(feature = "zstd")]
 mod zstandard;
 
 use std::{
     fmt,
-    io::{self, Read, Write},
+    io::{self, Write},
     str::FromStr,
 };
 
@@ -35,6 +37,10 @@ pub enum CompressionError {
     TooLarge { codec: Compression, limit_bytes: usize },
     #[error("malformed {codec} data: {detail}")]
     Malformed { codec: Compression, detail: String },
+    #[error(
+        "this program lacks {0} compression; build it with the Cargo feature `{0}` of tidemark-client"
+    )]
+    Disabled(Compression),
 }
 
 impl Compression {
@@ -77,10 +83,21 @@ impl Compression {
     pub fn compress(self, input: &[u8], out: &mut Vec<u8>) -> Result<(), CompressionError> {
         let done = match self {
             Self::None => out.write_all(input),
+            #[cfg(feature = "gzip")]
             Self::Gzip => gzip(input, out),
+            #[cfg(feature = "snappy")]
             Self::Snappy => snappy::compress(input, out),
+            #[cfg(feature = "lz4")]
             Self::Lz4 => lz4(input, out),
+            #[cfg(feature = "zstd")]
             Self::Zstd => zstd::stream::copy_encode(input, out, zstd::DEFAULT_COMPRESSION_LEVEL),
+            #[cfg(not(all(
+                feature = "gzip",
+                feature = "lz4",
+                feature = "snappy",
+                feature = "zstd"
+            )))]
+            _ => return Err(CompressionError::Disabled(self)),
         };
         done.map_err(|error| self.malformed(&error))
     }
@@ -93,20 +110,32 @@ impl Compression {
                 Err(CompressionError::TooLarge { codec: self, limit_bytes })
             }
             Self::None => Ok(input.to_vec()),
+            #[cfg(feature = "gzip")]
             Self::Gzip => {
                 self.read_bounded(flate2::read::MultiGzDecoder::new(input), input, limit_bytes)
             }
+            #[cfg(feature = "snappy")]
             Self::Snappy => snappy::decompress(input, limit_bytes),
+            #[cfg(feature = "lz4")]
             Self::Lz4 => {
                 self.read_bounded(lz4_flex::frame::FrameDecoder::new(input), input, limit_bytes)
             }
+            #[cfg(feature = "zstd")]
             Self::Zstd => zstandard::decompress(input, limit_bytes),
+            #[cfg(not(all(
+                feature = "gzip",
+                feature = "lz4",
+                feature = "snappy",
+                feature = "zstd"
+            )))]
+            _ => Err(CompressionError::Disabled(self)),
         }
     }
 
+    #[cfg(any(feature = "gzip", feature = "lz4", feature = "zstd"))]
     fn read_bounded(
         self,
-        mut decoder: impl Read,
+        mut decoder: impl io::Read,
         input: &[u8],
         limit_bytes: usize,
     ) -> Result<Vec<u8>, CompressionError> {
@@ -139,6 +168,7 @@ impl Compression {
 
 /// Bytes that a decoder returns at a time. On the stack, so small enough for the smallest thread
 /// stack.
+#[cfg(any(feature = "gzip", feature = "lz4", feature = "zstd"))]
 const CHUNK_BYTES: usize = 16 << 10;
 
 impl fmt::Display for Compression {
@@ -163,12 +193,14 @@ impl FromStr for Compression {
     }
 }
 
+#[cfg(feature = "gzip")]
 fn gzip(input: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
     let mut encoder = flate2::write::GzEncoder::new(out, flate2::Compression::default());
     encoder.write_all(input)?;
     encoder.finish().map(drop)
 }
 
+#[cfg(feature = "lz4")]
 fn lz4(input: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
     use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
     // What Kafka's Java client writes: 64 KiB blocks that do not refer to each other, no content

@@ -25,6 +25,7 @@ pub mod queue;
 pub mod random;
 pub mod release;
 pub mod risk;
+#[cfg(feature = "sha2")]
 pub mod scram;
 pub mod shared_map;
 pub mod subject;

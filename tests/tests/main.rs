@@ -24,6 +24,7 @@ mod queues;
 mod real_text;
 mod refusals;
 mod runbooks;
+mod rust_client;
 mod security;
 mod storage;
 mod transactions;

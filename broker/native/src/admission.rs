@@ -83,7 +83,7 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
             (Senders::Anyone, Needs::Nothing)
         }
         // A client does not retry a login that was refused because its user is not known yet.
-        Api::Authenticate => (Senders::Anyone, Needs::CurrentMetadata),
+        Api::Authenticate | Api::AuthenticateToken => (Senders::Anyone, Needs::CurrentMetadata),
         // Their handlers require current metadata, or wait for it, before they check any ACL.
         Api::Registry
         | Api::SearchAudit

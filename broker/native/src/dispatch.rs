@@ -175,6 +175,7 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         }
 
         // Security and auditing
+        Api::AuthenticateToken => login::authenticate_token(handler, &frame, replier),
         Api::Authenticate => login::authenticate(handler, &frame, replier),
         Api::ActFor => act_for::begin(handler, &frame, replier),
         Api::DeclareActor => audit::declare_actor(handler, &frame, replier),

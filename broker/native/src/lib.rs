@@ -53,8 +53,10 @@ use self::subscribe::Subscriptions;
 
 /// When this many fetches are registered for cancellation, the completed ones are removed.
 const CANCELLABLE_KEPT_MAX: usize = 64;
+const TOKEN_EXPIRED: &str = "its token has expired";
 
 /// One client connection in the native protocol.
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts about the peer")]
 pub struct NativeHandler {
     pub broker: Guarded,
     mirrors: Arc<Mirrors>,
@@ -85,6 +87,7 @@ pub struct NativeHandler {
     /// The quota that is reserved for the next request.
     reservation: Option<Reservation>,
     pub admitted: Admitted,
+    pub is_encrypted: bool,
 }
 
 impl Drop for NativeHandler {
@@ -136,6 +139,7 @@ impl NativeHandler {
             has_heartbeats: false,
             reservation: None,
             admitted: Admitted::Anyone,
+            is_encrypted: false,
         }
     }
 
@@ -217,6 +221,9 @@ impl ProtocolHandler for NativeHandler {
             self.broker.connection_refused(excess);
             return closing(excess.to_string());
         }
+        if self.session.has_expired(&self.broker.clock) {
+            return closing(TOKEN_EXPIRED.to_owned());
+        }
         if let Some(relay) = &self.relay {
             return relay.forward(frame);
         }
@@ -253,6 +260,14 @@ impl ProtocolHandler for NativeHandler {
 
     fn mark_authenticated(&self, slot: &ConnectionSlot) {
         self.broker.mark_authenticated(self.broker.caller(), slot);
+    }
+
+    /// A subscriber receives records without sending a frame.
+    fn tick(&mut self) {
+        if self.session.has_expired(&self.broker.clock) {
+            // If the queue is full, the next tick tries again.
+            drop(self.pushes.try_send(Reply::closing(TOKEN_EXPIRED.to_owned())));
+        }
     }
 
     fn has_subscriptions(&self) -> bool {

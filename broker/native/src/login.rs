@@ -1,17 +1,23 @@
-//! `authenticate`: a two-message authentication exchange, with one request per message.
+//! `authenticate`, a SCRAM exchange with one request per message, and `authenticate_token`.
 
 use tidemark_connection::{Reply, Started};
 use tidemark_protocol::{
     ErrorCode, Failure,
+    api::Request,
     frame::Frame,
-    messages::{AuthenticateRequest, AuthenticateResponse},
+    messages::{
+        AuthenticateRequest, AuthenticateResponse, AuthenticateTokenRequest,
+        AuthenticateTokenResponse,
+    },
 };
-use tidemark_security::login::Sasl;
+use tidemark_security::login::{Sasl, SaslResponse};
 
 use crate::{
     NativeHandler,
     reply::{Replier, decode, ready, waiting},
 };
+
+const PROTOCOL: &str = "native";
 
 pub(super) fn authenticate(
     handler: &mut NativeHandler,
@@ -22,31 +28,86 @@ pub(super) fn authenticate(
         Ok(request) => request,
         Err(failure) => return replier.refuse(&failure),
     };
-    let refused = |message: String| Failure::new(ErrorCode::NotAuthenticated, message);
-    let image = handler.broker.image();
-    let (client, protocol) = (handler.broker.caller().peer_ip, "native");
-    if image.access().users.is_empty() {
-        let (log, mechanism) = (&handler.broker.audit_log, request.mechanism.name());
-        log.login_failed(None, client, protocol, mechanism, "the cluster has no users");
-        let message =
-            "this cluster has no users: connect without credentials, or create the user first";
-        return replier.refuse(&refused(message.to_owned()));
-    }
-    if handler.session.is_refused() {
-        let reason = "the client tries another login after a refused one".to_owned();
-        return ready(frame, Reply::closing(reason));
+    if handler.broker.image().access().users.is_empty() {
+        let why = "this cluster has no users";
+        let cure = "connect without credentials, or create the user first";
+        return refuse_mechanism(handler, Sasl::Scram(request.mechanism), why, cure, replier);
     }
     if !handler.session.is_in_progress() {
         handler.session.begin(Sasl::Scram(request.mechanism), None);
     }
-    let (logins, access) = (&handler.broker.logins, image.access());
-    let step = handler.session.take(&request.message, client, protocol, logins, access);
+    let respond = |sasl: SaslResponse| AuthenticateResponse { message: sasl.message };
+    step::<AuthenticateRequest>(handler, frame, &request.message, respond, replier)
+}
+
+pub(super) fn authenticate_token(
+    handler: &mut NativeHandler,
+    frame: &Frame,
+    replier: Replier,
+) -> Started {
+    let request = match decode::<AuthenticateTokenRequest>(frame) {
+        Ok(request) => request,
+        Err(failure) => return replier.refuse(&failure),
+    };
+    let Some(issuers) = handler.broker.token_issuers() else {
+        let cure = "put `token-issuer.toml` into every node's `security_dir`";
+        return refuse_mechanism(
+            handler,
+            Sasl::Token,
+            "the cluster accepts no tokens",
+            cure,
+            replier,
+        );
+    };
+    if !handler.is_encrypted {
+        let why = "the token was sent without encryption";
+        return refuse_mechanism(handler, Sasl::Token, why, "connect with TLS", replier);
+    }
+    handler.session.begin(Sasl::Token, Some(issuers));
+    // As RFC 7628 writes it.
+    let message = format!("n,,\x01auth=Bearer {}\x01\x01", request.token);
+    let respond = |sasl: SaslResponse| AuthenticateTokenResponse {
+        lifetime_ms: sasl.lifetime_ms.unsigned_abs(),
+    };
+    step::<AuthenticateTokenRequest>(handler, frame, message.as_bytes(), respond, replier)
+}
+
+fn refuse_mechanism(
+    handler: &NativeHandler,
+    sasl: Sasl,
+    why: &'static str,
+    cure: &str,
+    replier: Replier,
+) -> Started {
+    let client = handler.broker.caller().peer_ip;
+    handler.broker.audit_log.login_failed(None, client, PROTOCOL, sasl.name(), why);
+    replier.refuse(&refused(format!("{why}: {cure}")))
+}
+
+/// Passes a message to the login in progress.
+fn step<R: Request + 'static>(
+    handler: &mut NativeHandler,
+    frame: &Frame,
+    message: &[u8],
+    respond: fn(SaslResponse) -> R::Response,
+    replier: Replier,
+) -> Started {
+    if handler.session.is_refused() {
+        let reason = "the client tries another login after a refused one".to_owned();
+        return ready(frame, Reply::closing(reason));
+    }
+    let (broker, image) = (&handler.broker, handler.broker.image());
+    let client = broker.caller().peer_ip;
+    let step = handler.session.take(message, client, PROTOCOL, &broker.logins, image.access());
     let step = step.expect("a login is in progress");
     let reply = async move {
-        let outcome = step.await.map(|sasl| AuthenticateResponse { message: sasl.message });
-        let outcome = outcome.map_err(refused);
-        let reply = replier.reply::<AuthenticateRequest>(&outcome, Vec::new());
+        let outcome = step.await.map(respond).map_err(refused);
+        let reply = replier.reply::<R>(&outcome, Vec::new());
         if outcome.is_ok() { reply } else { reply.refusing_login() }
     };
     waiting(frame, reply)
+}
+
+fn refused(message: String) -> Failure {
+    Failure::new(ErrorCode::NotAuthenticated, message)
 }

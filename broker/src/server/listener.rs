@@ -252,11 +252,13 @@ pub(crate) async fn serve_requests(
         stopped(broker)
     });
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
+    let is_encrypted = matches!(stream, Stream::Tls(_));
     let closed = match protocol {
         Protocol::Native => {
             let mut handler =
                 NativeHandler::new(Arc::clone(broker), Arc::clone(mirrors), caller, pushes_in);
             handler.admitted = admitted;
+            handler.is_encrypted = is_encrypted;
             let activity = Arc::clone(handler.broker.activity());
             let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
             let serving = tidemark_native::serve(connection.with_slot(slot), stop);
@@ -267,7 +269,6 @@ pub(crate) async fn serve_requests(
         }
         Protocol::Kafka => {
             // Nothing is pushed to Kafka clients.
-            let is_encrypted = matches!(stream, Stream::Tls(_));
             let handler =
                 KafkaHandler::new(Arc::clone(broker), Arc::clone(mirrors), caller, is_encrypted);
             // Any of its connections may be the one on which the client asks for metadata.

@@ -27,7 +27,7 @@ use crate::{
     },
     plugin,
     session::Session,
-    target::{self, Environment, FlagNames, Flags},
+    target::{self, Environment, FlagNames, Flags, IdentityFiles},
 };
 
 const EXAMPLES: &str = "\
@@ -72,7 +72,9 @@ the current profile (see `tidemark profile`).
   TIDEMARK_PROFILE       the current profile, in place of the one from `tidemark profile use`
   TIDEMARK_LOGIN         a login file, like --login: brokers, CA certificates, user and password
   TIDEMARK_SECURITY_DIR  a directory with cluster.pem, to connect as the administrator
-  TIDEMARK_CA            CA certificates, like --ca";
+  TIDEMARK_CA            CA certificates, like --ca
+  TIDEMARK_CERT          a client certificate, like --cert, with its key in TIDEMARK_CERT_KEY
+  TIDEMARK_TOKEN_FILE    a file with an OAuth token, like --token-file";
 
 /// Manage a Tidemark cluster, and produce and consume records
 #[derive(Debug, Parser)]
@@ -105,7 +107,8 @@ pub(crate) struct Globals {
     #[arg(long, global = true, value_name = "NAME", conflicts_with = "brokers")]
     pub profile: Option<String>,
 
-    /// Connect with TLS and trust the CA certificates in this file; also set by `TIDEMARK_CA`. Set
+    /// Connect with TLS and trust the CA certificates in this file, or with `system` those of the operating
+    /// system; also set by `TIDEMARK_CA`. Set
     /// `TIDEMARK_SECURITY_DIR` instead to connect as the administrator
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
@@ -114,6 +117,19 @@ pub(crate) struct Globals {
     /// `tidemark user create --print tidemark` writes it; also set by `TIDEMARK_LOGIN`
     #[arg(long, global = true, value_name = "FILE")]
     pub login: Option<PathBuf>,
+
+    /// Authenticate with the client certificate in this PEM file (mTLS); also set by `TIDEMARK_CERT`
+    #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
+    pub cert: Option<PathBuf>,
+
+    /// The private key of --cert, unless that file has it; also set by `TIDEMARK_CERT_KEY`
+    #[arg(long, global = true, value_name = "FILE", requires = "cert", hide_short_help = true)]
+    pub cert_key: Option<PathBuf>,
+
+    /// Authenticate with the OAuth token in this file, which is read for each connection; also set by
+    /// `TIDEMARK_TOKEN_FILE`
+    #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
+    pub token_file: Option<PathBuf>,
 
     /// Output format; `wide` prints every column regardless of the terminal width
     #[arg(short, long, global = true, value_enum, default_value_t, hide_possible_values = true)]
@@ -147,6 +163,11 @@ impl Globals {
             profile: self.profile.clone(),
             login: self.login.clone(),
             ca: self.ca.clone(),
+            identity: IdentityFiles {
+                cert: self.cert.clone(),
+                cert_key: self.cert_key.clone(),
+                token_file: self.token_file.clone(),
+            },
             names: FlagNames::default(),
         }
     }

@@ -12,7 +12,7 @@ use crate::{
     args::Cli,
     exit::CliError,
     format::output::{Color, Format, Output},
-    target::{self, Environment, FlagNames, Flags},
+    target::{self, Environment, FlagNames, Flags, IdentityFiles},
 };
 
 /// The shell's script sets it when it asks for completions.
@@ -98,12 +98,18 @@ fn flags_in(words: &[String]) -> Flags {
             rest => rest.strip_prefix('='),
         })
     };
+    let path = |flag| value(flag).map(PathBuf::from);
     let brokers = value("--brokers").or_else(|| value("-b"));
     Flags {
         brokers: brokers.into_iter().flat_map(|list| list.split(',')).map(str::to_owned).collect(),
         profile: value("--profile").map(str::to_owned),
-        login: value("--login").map(PathBuf::from),
-        ca: value("--ca").map(PathBuf::from),
+        login: path("--login"),
+        ca: path("--ca"),
+        identity: IdentityFiles {
+            cert: path("--cert"),
+            cert_key: path("--cert-key"),
+            token_file: path("--token-file"),
+        },
         names: FlagNames::default(),
     }
 }

@@ -9,11 +9,9 @@ use std::{
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
+pub(crate) use tidemark_client::target::NO_PROFILE as NONE;
 
 use crate::exit::{CliError, Exit};
-
-/// The name that chooses no profile.
-pub(crate) const NONE: &str = "none";
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

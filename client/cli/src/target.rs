@@ -1,10 +1,7 @@
 //! Gathers the flags, variables and profiles that choose a cluster. Commands, plugins and completion
 //! all get their [`Session`] here.
 
-mod resolve;
-
 use std::{
-    env,
     io::{self, IsTerminal as _},
     path::PathBuf,
     process::Command,
@@ -12,8 +9,14 @@ use std::{
 };
 
 use clap::Args;
-use tidemark_cli_core::target::{Given, Source, Target, Trust};
-use tidemark_client::Client;
+pub(crate) use tidemark_client::target::{Environment, FlagNames, Flags, IdentityFiles};
+use tidemark_client::{
+    Client,
+    target::{
+        Choice, Given, Identity, Profile, Source, Target, Trust,
+        variables::{BROKERS, CA, CERT, CERT_KEY, LOGIN, PROFILE, SECURITY_DIR, TOKEN_FILE},
+    },
+};
 
 use crate::{
     exit::CliError,
@@ -21,40 +24,6 @@ use crate::{
     profiles::{self, Mark, Profiles},
     session::Session,
 };
-
-const BROKERS: &str = "TIDEMARK_BROKERS";
-const PROFILE: &str = "TIDEMARK_PROFILE";
-const LOGIN: &str = "TIDEMARK_LOGIN";
-const SECURITY_DIR: &str = "TIDEMARK_SECURITY_DIR";
-const CA: &str = "TIDEMARK_CA";
-
-/// The flags that choose a cluster.
-#[derive(Debug, Default)]
-pub(crate) struct Flags {
-    pub(crate) brokers: Vec<String>,
-    pub(crate) profile: Option<String>,
-    pub(crate) login: Option<PathBuf>,
-    pub(crate) ca: Option<PathBuf>,
-    pub(crate) names: FlagNames,
-}
-
-/// What messages call the [`Flags`].
-#[derive(Debug)]
-pub(crate) struct FlagNames {
-    brokers: &'static str,
-    login: &'static str,
-    ca: &'static str,
-}
-
-/// The variables that choose a cluster. An empty one counts as unset.
-#[derive(Debug, Default)]
-pub(crate) struct Environment {
-    brokers: Vec<String>,
-    pub(crate) profile: Option<String>,
-    login: Option<PathBuf>,
-    pub(crate) security_dir: Option<PathBuf>,
-    pub(crate) ca: Option<PathBuf>,
-}
 
 /// The flags that choose a second cluster.
 #[derive(Debug, Args)]
@@ -96,10 +65,27 @@ pub(crate) fn choose(
         Err(_) if flags.profile.is_none() && flags.name_a_cluster() => Profiles::default(),
         loaded => loaded?,
     };
-    let target = Target::open(resolve::resolve(flags, environment, &profiles)?)?;
+    let target = Target::open(resolve(flags, environment, &profiles)?)?;
     let profile = target.choice().profile.clone().or_else(|| profiles.name_of(target.brokers()));
     let mark = profile.as_ref().map_or(Mark::None, |name| profiles.profiles[name].mark);
     Ok(Chosen { session: Session { target, profile, timeout, output }, mark })
+}
+
+fn resolve(
+    flags: &Flags,
+    environment: &Environment,
+    profiles: &Profiles,
+) -> Result<Choice, CliError> {
+    let name = match &flags.profile {
+        Some(name) => Some(name.as_str()),
+        None if flags.name_a_cluster() => None,
+        None => environment.profile.as_deref().or(profiles.current.as_deref()),
+    };
+    let profile = name.filter(|name| *name != profiles::NONE).map(|name| {
+        let profiles::Profile { brokers, login, ca, .. } = profiles.get(name)?;
+        Ok::<_, CliError>(Profile { name, brokers, login: login.as_ref(), ca: ca.as_ref() })
+    });
+    Ok(tidemark_client::target::resolve(flags, environment, profile.transpose()?)?)
 }
 
 impl Chosen {
@@ -123,7 +109,14 @@ pub(crate) fn export(target: &Target, command: &mut Command) {
     let choice = target.choice();
     command.env(BROKERS, target.brokers().join(","));
     command.env(PROFILE, choice.profile.as_deref().unwrap_or(profiles::NONE));
-    command.env_remove(LOGIN).env_remove(SECURITY_DIR).env_remove(CA);
+    for name in [LOGIN, SECURITY_DIR, CA, CERT, CERT_KEY, TOKEN_FILE] {
+        command.env_remove(name);
+    }
+    match choice.identity.as_ref().map(|identity| &identity.value) {
+        Some(Identity::Certificate { chain, key }) => command.env(CERT, chain).env(CERT_KEY, key),
+        Some(Identity::TokenFile(path)) => command.env(TOKEN_FILE, path),
+        None => command,
+    };
     command.envs(choice.login.iter().map(|login| (LOGIN, &login.value)));
     command.envs(match &choice.trust.value {
         Trust::Ca(path) => Some((CA, path)),
@@ -140,7 +133,7 @@ impl Destination {
     pub(crate) async fn connect(self, source: &Session) -> Result<Option<Client>, CliError> {
         let names = FlagNames { brokers: "--to-brokers", login: "--to-login", ca: "--to-ca" };
         let Self { brokers, profile, login, ca } = self;
-        let flags = Flags { brokers, profile, login, ca, names };
+        let flags = Flags { brokers, profile, login, ca, names, ..Flags::default() };
         if !flags.name_a_cluster() {
             return match flags.ca {
                 Some(_) => Err(CliError::usage("--to-ca needs a destination cluster")
@@ -179,42 +172,5 @@ fn destination_hint(trusted: &Source, of_source: &Given<Trust>) -> String {
     )
 }
 
-impl Flags {
-    fn name_a_cluster(&self) -> bool {
-        !self.brokers.is_empty()
-            || self.login.is_some()
-            || self.profile.as_deref().is_some_and(|name| name != profiles::NONE)
-    }
-}
-
-impl Default for FlagNames {
-    fn default() -> Self {
-        Self { brokers: "--brokers", login: "--login", ca: "--ca" }
-    }
-}
-
-impl Environment {
-    pub(crate) fn read() -> Self {
-        let value = |name| env::var_os(name).filter(|value| !value.is_empty());
-        let text = |name| value(name).map(|value| value.to_string_lossy().into_owned());
-        let brokers = text(BROKERS).map(|list| list.split(',').map(str::to_owned).collect());
-        Self {
-            brokers: brokers.unwrap_or_default(),
-            profile: text(PROFILE),
-            login: value(LOGIN).map(PathBuf::from),
-            security_dir: value(SECURITY_DIR).map(PathBuf::from),
-            ca: value(CA).map(PathBuf::from),
-        }
-    }
-
-    /// The variables that are set, and must name the same cluster as the current profile.
-    pub(crate) fn cluster_variables(&self) -> Vec<&'static str> {
-        let variables = [
-            (BROKERS, !self.brokers.is_empty()),
-            (LOGIN, self.login.is_some()),
-            (SECURITY_DIR, self.security_dir.is_some()),
-            (CA, self.ca.is_some()),
-        ];
-        variables.into_iter().filter_map(|(name, is_set)| is_set.then_some(name)).collect()
-    }
-}
+#[cfg(test)]
+mod tests;

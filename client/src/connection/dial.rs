@@ -32,7 +32,7 @@ async fn dial_without_timeout(
     security: &Security,
 ) -> Result<Stream, ConnectError> {
     let has_port = address.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
-    if !has_port {
+    if !has_port || address.contains([',', ' ', '/']) {
         return Err(ConnectError::BadAddress { address: address.to_string() });
     }
     let resolved: Vec<SocketAddr> = lookup_host(&**address)
@@ -75,6 +75,7 @@ async fn race(
     }
 }
 
+#[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "it has no settings then"))]
 async fn connect(
     candidate: SocketAddr,
     address: &Arc<str>,
@@ -85,14 +86,20 @@ async fn connect(
     let mut socket = TcpStream::connect(candidate).await.map_err(io_error)?;
     // No delay (Nagle) is needed: the writer already gathers frames.
     socket.set_nodelay(true).map_err(io_error)?;
-    if security.is_plain() {
-        negotiate(&mut socket, address).await?;
-        return Ok(Stream::Plain(socket));
+    #[cfg(feature = "tls")]
+    if let Some(tls) = &security.tls {
+        let socket = Arc::new(socket);
+        let mut stream = Box::new(tls.handshake(Arc::clone(&socket), address).await?);
+        negotiate(&mut stream, address).await.map_err(|error| match error {
+            ConnectError::Refused { source, .. } if source.kind() == io::ErrorKind::InvalidData => {
+                crate::security::failed(&source, address)
+            }
+            error => error,
+        })?;
+        return Ok(Stream::Tls { stream, socket });
     }
-    let socket = Arc::new(socket);
-    let mut stream = Box::new(security.protect(Arc::clone(&socket), address).await?);
-    negotiate(&mut stream, address).await?;
-    Ok(Stream::Tls { stream, socket })
+    negotiate(&mut socket, address).await?;
+    Ok(Stream::Plain(socket))
 }
 
 async fn negotiate(
@@ -134,7 +141,7 @@ mod tests {
     async fn a_silent_address_does_not_delay_the_others_of_its_name() {
         // The kernel accepts the connection, but no program answers.
         let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let broker = crate::testing::FakeBroker::start().await.unwrap();
+        let broker = tidemark_fake::FakeBroker::start().await.unwrap();
         let broker: SocketAddr = broker.address().parse().unwrap();
         let candidates = vec![silent.local_addr().unwrap(), broker];
         let name = "cluster:9092".into();

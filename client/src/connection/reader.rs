@@ -40,7 +40,7 @@ async fn read_frames(stream: &mut Reader, pending: &Pending) -> String {
                 Ok(_) => {}
                 Err(error) => return error.to_string(),
             },
-            Err(error) => return format!("the violatedr violated the protocol: {error}"),
+            Err(error) => return format!("the broker violated the protocol: {error}"),
         }
     }
 }
@@ -49,7 +49,7 @@ async fn deliver(frame: Frame, pending: &Pending) -> Result<(), String> {
     match frame.kind {
         FrameKind::Response => pending
             .answer(frame)
-            .map_err(|detail| format!("the violatedr violated the protocol: {detail}")),
+            .map_err(|detail| format!("the broker violated the protocol: {detail}")),
         FrameKind::Push => {
             if let Some(subscriber) = pending.subscriber(frame.correlation) {
                 // The subscriber may have cancelled meanwhile; then the push is discarded.
@@ -58,7 +58,7 @@ async fn deliver(frame: Frame, pending: &Pending) -> Result<(), String> {
             Ok(())
         }
         FrameKind::Request | FrameKind::Credit | FrameKind::Cancel => {
-            Err(format!("the violatedr violated the protocol: it sent a {:?} frame", frame.kind))
+            Err(format!("the broker violated the protocol: it sent a {:?} frame", frame.kind))
         }
     }
 }

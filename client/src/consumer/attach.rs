@@ -24,6 +24,7 @@ use crate::{
     error::{AdminError, ConsumeError, RequestError},
     metadata::Metadata,
     partitions::{self, OffsetSpec},
+    telemetry,
 };
 
 type OffsetQuestion = (Arc<str>, PartitionIndex, OffsetSpec);
@@ -253,6 +254,7 @@ impl Consumer {
             Event::Batches { slot: at, batches, held } => {
                 let slot = self.slots.get_mut(at);
                 if slot.reader == Some(id) {
+                    telemetry::received(&slot.topic, batches.payload.len());
                     slot.high_watermark = Some(batches.high_watermark);
                     slot.received = slot.received.max(end_of(&batches.payload));
                     if slot.reads_follower && !batches.payload.is_empty() {

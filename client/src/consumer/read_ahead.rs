@@ -1,7 +1,7 @@
 //! The prefetch buffer: payloads in arrival order. A batch is decoded only when the application
 //! asks for records.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::collections::VecDeque;
 
 use tidemark_protocol::{
     Offset,
@@ -199,10 +199,5 @@ fn to_consumed(slot: &mut Slot, batch: Batch, high_watermark: Offset) -> Consume
 /// program continues.
 fn damaged(slot: &mut Slot, error: &BatchError) -> ConsumeError {
     slot.detach();
-    ConsumeError::Corrupt {
-        topic: Arc::clone(&slot.topic),
-        partition: slot.partition,
-        offset: slot.position,
-        detail: error.to_string().into(),
-    }
+    ConsumeError::undecodable(&slot.topic, slot.partition, slot.position, error)
 }

@@ -27,6 +27,7 @@ use super::member::Membership;
 use crate::{
     coordinator::{ATTEMPT_TIMEOUT, Coordinator},
     error::GroupError,
+    telemetry,
 };
 
 /// Commits that may wait in the queue. Further callers wait for room.
@@ -98,7 +99,12 @@ impl Committer {
                 offsets.extend(next.offsets.clone());
                 commits.push(next);
             }
+            let (began, is_empty) = (Instant::now(), offsets.is_empty());
             let outcome = self.commit(generation, offsets).await;
+            if !is_empty {
+                let is_success = outcome.as_ref().is_ok_and(|it| it.values().all(Result::is_ok));
+                telemetry::committed(&self.group, began.elapsed(), is_success);
+            }
             for commit in commits {
                 let result = match &outcome {
                     Ok(outcomes) => result_of(&commit, outcomes),

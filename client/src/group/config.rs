@@ -28,7 +28,8 @@ pub enum StartAt {
 pub struct GroupConfig {
     /// Name of the group.
     pub group: String,
-    /// Topics to read, by name. They need not exist yet.
+    /// Topics to read, by name. While one does not exist, polls report
+    /// [`GroupError::MissingTopic`](crate::GroupError::MissingTopic) from time to time.
     pub topics: Vec<String>,
     /// Also read every topic whose whole name matches this regular expression, including future
     /// ones but no internal topics.

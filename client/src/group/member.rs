@@ -41,7 +41,7 @@ const LEAVE_ATTEMPTS_MAX: usize = 2;
 const POLLING_CHECK: Duration = Duration::from_secs(1);
 
 /// The member's state, for the consumer.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Membership {
     /// Grows whenever all partitions are lost.
     pub(super) incarnation: u64,
@@ -52,9 +52,10 @@ pub(super) struct Membership {
     pub(super) place_taken: Option<Arc<str>>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) enum MemberState {
     /// Joining, or joined.
+    #[default]
     In,
     /// Lost all partitions; joins again as soon as the consumer has dropped them.
     Lost(Loss),

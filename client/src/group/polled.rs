@@ -26,3 +26,12 @@ impl Polled for ConsumedBatch {
         consumer.poll_batches(max_wait).await
     }
 }
+
+/// A record that a poll returns alone.
+pub(super) struct Single(pub(super) ConsumedRecord);
+
+impl Polled for Single {
+    async fn poll(consumer: &mut Consumer, max_wait: Duration) -> Result<Vec<Self>, ConsumeError> {
+        Ok(consumer.poll_up_to(1, max_wait).await?.into_iter().map(Self).collect())
+    }
+}

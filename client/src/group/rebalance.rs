@@ -121,11 +121,12 @@ impl GroupConsumer {
             gone.iter().filter_map(|id| Some((*id, self.owned.get(id)?))).collect();
         let names: Vec<_> =
             leaving.iter().map(|(id, owned)| (owned.topic.clone(), id.partition)).collect();
-        let offsets = match self.config.auto_commit {
-            Some(_) => self.positions(|id, owned, position| {
+        let offsets = if self.commits_automatically() {
+            self.positions(|id, owned, position| {
                 gone.contains(id) && owned.committed != Some(position)
-            }),
-            None => BTreeMap::new(),
+            })
+        } else {
+            BTreeMap::new()
         };
         // Waits for earlier commits, too: soon the group would refuse them.
         let committing = self.send_commit(offsets);

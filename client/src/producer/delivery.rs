@@ -6,7 +6,7 @@
 use std::{
     pin::Pin,
     sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
 };
 
 use tidemark_protocol::{Offset, PartitionIndex, TimestampMs, messages::ProduceReceipt};
@@ -24,59 +24,75 @@ pub(super) struct BatchReceipt {
 /// The outcome that all records of a batch share.
 #[derive(Debug)]
 pub(super) struct Outcome {
-    partition: PartitionIndex,
-    result: OnceLock<Result<BatchReceipt, ProduceError>>,
-    /// Futures that wait, at most one per record. Stays empty once `result` is set.
+    pub(super) partition: PartitionIndex,
+    end: OnceLock<End>,
+    /// Futures that wait, at most one per record. Stays empty once `end` is set.
     wakers: Mutex<Vec<Waker>>,
+}
+
+#[derive(Debug)]
+enum End {
+    Settled(Result<BatchReceipt, ProduceError>),
+    /// The records from `at` on are in the second of two new batches.
+    Split {
+        at: u32,
+        halves: [Arc<Outcome>; 2],
+    },
 }
 
 impl Outcome {
     pub(super) fn new(partition: PartitionIndex) -> Self {
-        Self { partition, result: OnceLock::new(), wakers: Mutex::default() }
+        Self { partition, end: OnceLock::new(), wakers: Mutex::default() }
     }
 
     /// Sets the outcome and wakes all futures. Does nothing if there is an outcome already: the
     /// deadline may pass before a late answer arrives.
     pub(super) fn set(&self, result: Result<BatchReceipt, ProduceError>) {
-        if self.result.set(result).is_err() {
+        self.finish(End::Settled(result));
+    }
+
+    pub(super) fn split(&self, at: u32, halves: [Arc<Self>; 2]) {
+        self.finish(End::Split { at, halves });
+    }
+
+    fn finish(&self, end: End) {
+        if self.end.set(end).is_err() {
             return;
         }
-        // Taken after the result is visible: a future that registers later sees the result.
+        // Taken after the end is visible: a future that registers later sees the end.
         for waker in std::mem::take(&mut *self.wakers()) {
             waker.wake();
         }
     }
 
     pub(super) fn is_set(&self) -> bool {
-        self.result.get().is_some()
-    }
-
-    pub(super) fn result(&self) -> Option<&Result<BatchReceipt, ProduceError>> {
-        self.result.get()
+        self.end.get().is_some()
     }
 
     fn wakers(&self) -> MutexGuard<'_, Vec<Waker>> {
         self.wakers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the outcome.
-    pub(super) async fn done(self: Arc<Self>) -> Result<BatchReceipt, ProduceError> {
-        let mut slot = None;
-        std::future::poll_fn(|context| self.poll(context, &mut slot)).await
+    /// Waits until each record is delivered or has failed.
+    pub(super) async fn settled(self: Arc<Self>) {
+        let mut pending = vec![self];
+        while let Some(outcome) = pending.pop() {
+            let mut slot = None;
+            let end = std::future::poll_fn(|context| outcome.poll(context, &mut slot)).await;
+            if let End::Split { halves, .. } = end {
+                pending.extend(halves.clone());
+            }
+        }
     }
 
     /// `slot` is the caller's index among the wakers; the caller keeps it between polls.
-    fn poll(
-        &self,
-        context: &Context<'_>,
-        slot: &mut Option<usize>,
-    ) -> Poll<Result<BatchReceipt, ProduceError>> {
-        if let Some(result) = self.result() {
-            return Poll::Ready(result.clone());
+    fn poll(&self, context: &Context<'_>, slot: &mut Option<usize>) -> Poll<&End> {
+        if let Some(end) = self.end.get() {
+            return Poll::Ready(end);
         }
         let mut wakers = self.wakers();
-        if let Some(result) = self.result() {
-            return Poll::Ready(result.clone());
+        if let Some(end) = self.end.get() {
+            return Poll::Ready(end);
         }
         if let Some(at) = slot {
             wakers[*at].clone_from(context.waker());
@@ -120,12 +136,24 @@ impl Future for Delivery {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
-        let polled = this.outcome.poll(context, &mut this.slot);
-        polled.map_ok(|batch| Delivered {
-            partition: this.outcome.partition,
-            offset: batch.base_offset.map(|base| base + u64::from(this.offset_delta)),
-            timestamp_ms: this.timestamp_ms,
-            receipt: batch.receipt,
-        })
+        loop {
+            match ready!(this.outcome.poll(context, &mut this.slot)) {
+                End::Settled(result) => {
+                    return Poll::Ready(result.clone().map(|batch| Delivered {
+                        partition: this.outcome.partition,
+                        offset: batch.base_offset.map(|base| base + u64::from(this.offset_delta)),
+                        timestamp_ms: this.timestamp_ms,
+                        receipt: batch.receipt,
+                    }));
+                }
+                End::Split { at, halves: [first, second] } => {
+                    let (half, offset_delta) = match this.offset_delta.checked_sub(*at) {
+                        Some(offset_delta) => (second, offset_delta),
+                        None => (first, this.offset_delta),
+                    };
+                    *this = Self::new(half.clone(), offset_delta, this.timestamp_ms);
+                }
+            }
+        }
     }
 }

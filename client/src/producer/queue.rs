@@ -9,16 +9,14 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use tidemark_protocol::{
-    LeaderEpoch, PartitionIndex, TimestampMs,
-    batch::{BatchBuilder, BatchError, with_producer},
-    limits::BATCH_RECORDS_MAX,
-    messages::{Acks, Durability, ProducerIdentity},
+    LeaderEpoch, PartitionIndex, TimestampMs, batch::BatchBuilder, limits::BATCH_RECORDS_MAX,
+    messages::ProducerIdentity,
 };
 use tokio::time::Instant;
 
 use super::{
+    batch::{Guarantee, QueuedBatch},
     config::ProducerConfig,
     delivery::{Delivery, Outcome},
     dispatch::Dispatch,
@@ -31,101 +29,6 @@ use crate::{
 
 /// Most batches of a partition in one request: brokers remember the last five of each producer.
 const NUMBERED_BATCHES_MAX: usize = 5;
-
-/// What all records of a batch, and all batches of a request, have in common.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Guarantee {
-    acks: u8,
-    durability: u8,
-}
-
-impl Guarantee {
-    /// The smallest value in order.
-    pub(super) const MIN: Self = Self { acks: 0, durability: 0 };
-
-    pub(super) fn of(record: &ProducerRecord, config: &ProducerConfig) -> Self {
-        Self {
-            acks: record.acks.unwrap_or(config.acks).into(),
-            durability: record.durability.unwrap_or(config.durability).into(),
-        }
-    }
-
-    pub(super) fn acks(self) -> Acks {
-        self.acks.try_into().expect("it was made from one")
-    }
-
-    pub(super) fn durability(self) -> Durability {
-        self.durability.try_into().expect("it was made from one")
-    }
-}
-
-/// A batch and its state. Owned by the queue or by a request, never by both.
-#[derive(Debug)]
-pub(super) struct QueuedBatch {
-    content: Content,
-    pub(super) outcome: Arc<Outcome>,
-    pub(super) guarantee: Guarantee,
-    opened: Instant,
-    /// Bytes that it takes in the producer's buffer.
-    pub(super) charged_bytes: usize,
-    pub(super) record_count: u32,
-    /// The number it was sent with. It keeps that as long as it may have been written.
-    pub(super) number: Option<BatchNumber>,
-    /// An earlier attempt may have written it.
-    pub(super) maybe_written: bool,
-    pub(super) last_error: Option<Arc<RequestError>>,
-}
-
-#[derive(Debug)]
-enum Content {
-    Filling(BatchBuilder),
-    Built(Bytes, Option<BatchNumber>),
-    /// Building failed, or is under way.
-    Spent,
-}
-
-impl QueuedBatch {
-    fn open(partition: PartitionIndex, guarantee: Guarantee, builder: BatchBuilder) -> Self {
-        Self {
-            content: Content::Filling(builder),
-            outcome: Arc::new(Outcome::new(partition)),
-            guarantee,
-            opened: Instant::now(),
-            charged_bytes: 0,
-            record_count: 0,
-            number: None,
-            maybe_written: false,
-            last_error: None,
-        }
-    }
-
-    /// The encoded batch with this number. It is compressed the first time and kept for retries.
-    pub(super) fn bytes(&mut self, number: Option<BatchNumber>) -> Result<Bytes, BatchError> {
-        let bytes = match std::mem::replace(&mut self.content, Content::Spent) {
-            Content::Filling(mut builder) => {
-                if let Some(BatchNumber { producer, sequence }) = number {
-                    builder.set_producer(producer.producer_id, producer.epoch, sequence);
-                }
-                builder.build()?
-            }
-            Content::Built(bytes, before) if before == number => bytes,
-            Content::Built(bytes, _) => {
-                let BatchNumber { producer, sequence } = number.expect("it has had one before");
-                with_producer(&bytes, producer.producer_id, producer.epoch, sequence)
-            }
-            Content::Spent => unreachable!("a batch that failed to build is never sent again"),
-        };
-        self.content = Content::Built(bytes.clone(), number);
-        Ok(bytes)
-    }
-
-    fn builder(&mut self) -> &mut BatchBuilder {
-        match &mut self.content {
-            Content::Filling(builder) => builder,
-            Content::Built(..) | Content::Spent => unreachable!("an open batch is filling"),
-        }
-    }
-}
 
 /// One partition of one topic, as the producer sees it.
 #[derive(Debug)]
@@ -395,7 +298,7 @@ impl PartitionQueue {
         let mut state = self.state();
         state.in_flight.clear();
         match again {
-            RetryMode::Alone => state.alone = batches.len(),
+            RetryMode::Alone => state.alone += batches.len(),
             RetryMode::Immediately => state.forget_failures(),
             RetryMode::After { now, pause, epoch } => {
                 state.failures = state.failures.saturating_add(1);

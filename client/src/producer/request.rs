@@ -16,9 +16,10 @@ use tidemark_protocol::{
 use tokio::time::{Instant, sleep};
 
 use super::{
+    batch::{Guarantee, QueuedBatch},
     config::ProducerConfig,
     dispatch::Dispatch,
-    queue::{Guarantee, PartitionQueue, QueuedBatch},
+    queue::PartitionQueue,
     shared::Shared,
 };
 use crate::{

@@ -19,11 +19,13 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
 use super::{
+    batch::{Guarantee, QueuedBatch},
     delivery::BatchReceipt,
     identity::BatchNumber,
-    queue::{Guarantee, PartitionQueue, QueuedBatch, Readiness, RetryMode},
+    queue::{PartitionQueue, Readiness, RetryMode},
     request::{FinishedRequest, PartitionBatches, RequestDraft, WriteOutcome},
     shared::Shared,
 };
@@ -31,6 +33,7 @@ use crate::{
     error::{ProduceError, RequestError},
     metadata::{Leader, Metadata},
     tasks::{self, Backoff},
+    telemetry,
 };
 
 /// The sender's state, used by its task only.
@@ -131,7 +134,11 @@ impl Sender {
         let config = self.shared.config.clone();
         let shared = &self.shared;
         let note = |error: &ProduceError| shared.note_failure(error);
-        shared.free_buffer(&queue.expire(now, config.delivery_timeout, note));
+        let expired = queue.expire(now, config.delivery_timeout, note);
+        for batch in &expired {
+            telemetry::undelivered(batch.record_count);
+        }
+        shared.free_buffer(&expired);
         let skip_linger = self.shared.skips_linger();
         match queue.readiness(now, skip_linger, config.linger) {
             Readiness::Idle => return false,
@@ -193,7 +200,9 @@ impl Sender {
         *self.in_flight.entry(draft.address.clone()).or_default() += 1;
         let config = self.shared.config.clone();
         let deadline = now + config.request_timeout.min(config.delivery_timeout);
-        self.requests.spawn(draft.run(self.shared.clone(), deadline));
+        let span =
+            tracing::debug_span!("produce", broker = &*draft.address, bytes = draft.charged_bytes);
+        self.requests.spawn(draft.run(self.shared.clone(), deadline).instrument(span));
     }
 
     fn finish(&mut self, finished: FinishedRequest) {
@@ -233,6 +242,7 @@ impl Sender {
         for batch in &part.batches {
             let of_batch =
                 BatchReceipt { base_offset: Some(base_offset), receipt: receipt.clone() };
+            telemetry::delivered(&part.queue.topic, batch.record_count, batch.opened.elapsed());
             self.shared.written(batch, of_batch);
             base_offset += u64::from(batch.record_count);
         }
@@ -264,8 +274,15 @@ impl Sender {
             self.begin_epoch(&queue, number, &mut batches, &error);
         }
         queue.take_numbers_back(&mut batches);
-        // The broker refuses all batches of a partition when one of them is at fault.
-        let alone = !retry && !indeterminate && is_fault_of_one(&error) && batches.len() > 1;
+        // The broker refuses all records of a partition when one of them is at fault.
+        let is_of_one = !retry && !indeterminate && is_fault_of_one(&error);
+        if is_of_one
+            && let [whole] = &batches[..]
+            && let Some(halves) = whole.split()
+        {
+            batches = halves.into();
+        }
+        let alone = is_of_one && batches.len() > 1;
         if !retry && !alone {
             for batch in batches {
                 let (topic, partition) = (queue.topic.clone(), queue.partition);

@@ -12,13 +12,14 @@ use tidemark_protocol::messages::ProducerIdentity;
 use tokio::sync::{Notify, Semaphore};
 
 use super::{
+    batch::QueuedBatch,
     config::ProducerConfig,
     delivery::BatchReceipt,
     identity::Identity,
-    queue::{PartitionQueue, QueuedBatch, SenderSignal},
+    queue::{PartitionQueue, SenderSignal},
     topics::TopicQueues,
 };
-use crate::{cluster::Cluster, error::ProduceError};
+use crate::{cluster::Cluster, error::ProduceError, telemetry};
 
 #[derive(Debug)]
 pub(super) struct Shared {
@@ -180,6 +181,7 @@ impl Shared {
         }
         let records: u32 = batches.iter().map(|batch| batch.record_count).sum();
         tracing::debug!(%error, records, "records were not delivered");
+        telemetry::undelivered(records);
         self.note_failure(error);
         for batch in batches {
             batch.outcome.set(Err(error.clone()));
@@ -202,11 +204,6 @@ impl Shared {
 
     pub(super) fn take_failure(&self) -> Option<ProduceError> {
         self.failure.lock().unwrap_or_else(PoisonError::into_inner).take()
-    }
-
-    /// Bytes of records without an outcome.
-    pub(super) fn unsettled_bytes(&self) -> usize {
-        self.config.buffer_bytes - self.room.available_permits()
     }
 
     /// Frees the buffer space of batches that have an outcome.

@@ -105,6 +105,17 @@ impl TransactionError {
         }
     }
 
+    /// Whether the transaction may succeed if it is aborted and repeated, or if an
+    /// [indeterminate](Self::is_indeterminate) commit is.
+    pub fn is_retriable(&self) -> bool {
+        match self {
+            Self::Produce(error) => error.is_retriable(),
+            Self::Request { source, .. } => source.is_retriable(),
+            Self::Aborted | Self::Unknown { .. } => true,
+            Self::UnknownTopic { .. } | Self::Fenced { .. } | Self::State(_) => false,
+        }
+    }
+
     /// Whether another process has taken over, so that this producer cannot write any more.
     pub fn is_fenced(&self) -> bool {
         matches!(self, Self::Fenced { .. })

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use tidemark_protocol::{
     Offset, PartitionIndex,
-    batch::{Batch, BatchError},
+    batch::Batch,
     messages::{AcquiredRange, QueuePolicy},
 };
 use tokio::time::Instant;
@@ -58,7 +58,8 @@ impl QueueBatch {
     /// Appends the locked records.
     pub(super) fn unpack(&self, records: &mut Vec<QueueRecord>) -> Result<(), ConsumeError> {
         let Self { ref topic, partition, ref batch, lock_duration, terms, .. } = *self;
-        let corrupt = |error| corrupt(topic, partition, batch.header.base_offset, &error);
+        let corrupt =
+            |error| ConsumeError::undecodable(topic, partition, batch.header.base_offset, &error);
         for record in batch.iter_records().map_err(corrupt)? {
             let record = record.map_err(corrupt)?;
             if let Some((receipt, delivery_count)) = self.lock(record.offset) {
@@ -79,14 +80,4 @@ pub(super) fn ranges_in(batch: &Batch, ranges: &[AcquiredRange]) -> Vec<Acquired
         AcquiredRange::new(it.start.max(start)..it.end.min(end), it.delivery_count)
     };
     from_first.iter().take_while(|range| range.start < end).map(cut).collect()
-}
-
-pub(super) fn corrupt(
-    topic: &Arc<str>,
-    partition: PartitionIndex,
-    offset: Offset,
-    error: &BatchError,
-) -> ConsumeError {
-    let (topic, detail) = (Arc::clone(topic), error.to_string().into());
-    ConsumeError::Corrupt { topic, partition, offset, detail }
 }

@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     QueueBatch, QueueReceipt, Shared,
-    batch::{Terms, corrupt, ranges_in},
+    batch::{Terms, ranges_in},
     receive::Routes,
 };
 use crate::{
@@ -168,8 +168,9 @@ fn split(
         let mut offset = ranges.first().map_or(0, |range| range.start);
         for batch in batches(payload.split_to(length)) {
             let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch));
-            let batch =
-                batch.map_err(|error| corrupt(&topic.name, partition.partition, offset, &error))?;
+            let batch = batch.map_err(|error| {
+                ConsumeError::undecodable(&topic.name, partition.partition, offset, &error)
+            })?;
             offset = batch.header.next_offset();
             received.push(QueueBatch {
                 topic: Arc::clone(&topic.name),

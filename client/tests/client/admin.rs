@@ -2,11 +2,8 @@
 
 use std::time::{Duration, Instant};
 
-use tidemark_client::{
-    Admin, Client,
-    protocol::message::Api,
-    testing::{FakeBroker, Fault},
-};
+use tidemark_client::{Admin, Client, protocol::message::Api};
+use tidemark_fake::{FakeBroker, Fault};
 
 use crate::common::quick;
 

@@ -2,9 +2,8 @@
 
 use std::{ops::Range, sync::Arc, time::Duration};
 
-use tidemark_client::{
-    Client, ClientConfig, NewTopic, Producer, ProducerRecord, testing::FakeBroker,
-};
+use tidemark_client::{Client, ClientConfig, NewTopic, Producer, ProducerRecord};
+use tidemark_fake::FakeBroker;
 
 /// A client that knows one broker and retries quickly.
 pub(super) fn quick(broker: &FakeBroker) -> ClientConfig {

@@ -4,10 +4,9 @@ use std::time::Duration;
 
 use tidemark_client::{
     Admin, AdminError, Client, ClientConfig, ConnectError, ConsumerConfig, ErrorCode, NewTopic,
-    OffsetSpec, Position, ProducerConfig, ProducerRecord,
-    protocol::message::Api,
-    testing::{FakeBroker, Fault},
+    OffsetSpec, Position, ProducerConfig, ProducerRecord, protocol::message::Api,
 };
+use tidemark_fake::{FakeBroker, Fault};
 use tokio::{io::AsyncWriteExt, net::TcpListener};
 
 use super::common::{LONG, quick, skip, with_topic};

@@ -6,8 +6,9 @@ use futures_util::StreamExt;
 use tidemark_client::{
     Client, Compression, ConsumeError, ConsumedRecord, Consumer, ConsumerConfig, ErrorCode,
     NewTopic, OutOfRange, Position, ProducerConfig, ProducerRecord, Transport,
-    protocol::message::Api, testing::Fault,
+    protocol::message::Api,
 };
+use tidemark_fake::Fault;
 
 use super::common::{self, sequence, with_topic};
 

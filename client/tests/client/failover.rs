@@ -7,8 +7,8 @@ use tidemark_client::{
     Admin, AdminError, Client, ClientConfig, Consumer, ConsumerConfig, ErrorCode, NewTopic,
     OffsetSpec, Position, ProduceError, Producer, ProducerConfig, ProducerRecord, Transport,
     protocol::{message::Api, messages::BrokerChange},
-    testing::{FakeBroker, Fault},
 };
+use tidemark_fake::{FakeBroker, Fault};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::common::{self, send_numbers, sequence, written};

@@ -9,8 +9,8 @@ use tidemark_client::{
     Client, ClientConfig, ConsumeError, ConsumedRecord, ErrorCode, GroupConfig, GroupConsumer,
     GroupError, NewTopic, ProducerConfig, ProducerRecord, StartAt,
     protocol::{TopicPartition, message::Api, messages::OffsetToCommit},
-    testing::{FakeBroker, Fault},
 };
+use tidemark_fake::{FakeBroker, Fault};
 
 const POLL_WAIT: Duration = Duration::from_millis(50);
 const WAIT_MAX: Duration = Duration::from_secs(20);

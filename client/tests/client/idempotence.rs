@@ -3,10 +3,9 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use tidemark_client::{
-    Client, ErrorCode, NewTopic, ProducerConfig, ProducerRecord,
-    protocol::message::Api,
-    testing::{FakeBroker, Fault},
+    Client, ErrorCode, NewTopic, ProducerConfig, ProducerRecord, protocol::message::Api,
 };
+use tidemark_fake::{FakeBroker, Fault};
 use tokio::time::timeout;
 
 use super::common::{self, quick, send_numbers, sequence, skip, written};

@@ -7,10 +7,9 @@ use std::{
 
 use tidemark_client::{
     Acks, Client, ClientConfig, Compression, ConsumerConfig, ErrorCode, NewTopic, Position,
-    ProduceError, ProducerConfig, ProducerRecord, RequestError,
-    protocol::message::Api,
-    testing::{FakeBroker, Fault},
+    ProduceError, ProducerConfig, ProducerRecord, RequestError, protocol::message::Api,
 };
+use tidemark_fake::{FakeBroker, Fault};
 
 use super::common::{self, LONG, quick, send_numbers, sequence, skip, with_topic, written};
 

@@ -7,8 +7,8 @@ use tidemark_client::{
     Client, ClientConfig, ConsumerConfig, ErrorCode, NewTopic, Position, ProducerRecord,
     TransactionError, TransactionalConfig, TransactionalProducer, Transport,
     protocol::message::Api,
-    testing::{FakeBroker, Fault},
 };
+use tidemark_fake::{FakeBroker, Fault};
 
 async fn cluster() -> (FakeBroker, Client, TransactionalProducer) {
     let broker = FakeBroker::start().await.unwrap();

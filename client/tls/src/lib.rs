@@ -7,15 +7,20 @@
 
 #[cfg(feature = "x509")]
 pub mod asn1;
+#[cfg(feature = "authority")]
 mod authority;
 #[cfg(feature = "x509")]
 pub mod clients;
 mod configs;
+#[cfg(all(feature = "authority", unix))]
 pub mod directory;
 mod explain;
 #[cfg(feature = "x509")]
 pub mod legacy;
+#[cfg(feature = "authority")]
 mod member;
+#[cfg(feature = "authority")]
+mod node_configs;
 mod pem_text;
 mod trust;
 #[cfg(feature = "x509")]
@@ -28,16 +33,20 @@ use std::sync::Arc;
 
 use rustls::{CipherSuite, NamedGroup, crypto::CryptoProvider};
 
+#[cfg(feature = "authority")]
 pub use self::{
     authority::{Authority, AuthorityError, CERTIFICATE_VALID},
-    configs::{ClientAuthority, TrustError, client_config, own_server, with_certificate},
-    explain::explain,
     member::{Member, any_node_name, node_name},
-    pem_text::pem_text,
-    trust::{pem_certificates, root_certificates, trusts},
+    node_configs::{ClientAuthority, own_server},
 };
 #[cfg(feature = "system-roots")]
 pub use self::{configs::system_client_config, trust::system_certificates};
+pub use self::{
+    configs::{TrustError, client_config, with_certificate},
+    explain::explain,
+    pem_text::pem_text,
+    trust::{pem_certificates, root_certificates, trusts},
+};
 
 /// The supported types of keys, for messages.
 pub const KEY_TYPES: &str = "RSA with at least 2048 bits, ECDSA with P-256 or P-384, and Ed25519";

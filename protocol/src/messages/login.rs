@@ -23,6 +23,25 @@ pub struct AuthenticateResponse {
     pub message: Vec<u8>,
 }
 
+/// Logs in with an OAuth bearer token. The broker closes the connection when the token has expired.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthenticateTokenRequest {
+    pub token: String,
+}
+
+/// Tokens do not belong into logs.
+impl std::fmt::Debug for AuthenticateTokenRequest {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("AuthenticateTokenRequest").field("token", &"<hidden>").finish()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuthenticateTokenResponse {
+    /// How long the connection may be used.
+    pub lifetime_ms: u64,
+}
+
 /// Makes the connection that of a user whom the sender has authenticated, so that the user's ACLs and
 /// quotas apply to all later requests. It needs the cluster's certificate, and cannot be undone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! What the schema registry stores: schemas, versions of subjects, and settings.
 
 use serde::{Deserialize, Serialize};
+#[cfg(feature = "sha2")]
 use sha2::{Digest as _, Sha256};
 
 use super::data::wire_enum;
@@ -156,6 +157,7 @@ impl SchemaDefinition {
 
     /// A SHA-256 of it and of the schemas that its references resolve to. It is stored, and so must never
     /// change. A GUID would not do: it is an MD5, and the number of a deleted version can be reused.
+    #[cfg(feature = "sha2")]
     pub fn identity(&self, dependencies: &[SchemaId]) -> [u8; 32] {
         let mut hash = Sha256::new();
         let mut add = |tag: u8, part: &[u8]| {

@@ -2,15 +2,12 @@
 //! `docs/design/mirroring.md`.
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use super::{
     CatalogEntry, CatalogPage, QueuePage, RestoreQueueRequest, SchemaId, StoredSchema,
     TopicSettings, Verifier,
 };
-use crate::{
-    Failure, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition, messagepack,
-};
+use crate::{Failure, LeaderEpoch, Offset, PartitionIndex, TimestampMs, TopicId, TopicPartition};
 
 /// The API key under which a [`StateRequest`] travels in Kafka's protocol.
 pub const STATE_API_KEY: i16 = 32_000;
@@ -18,9 +15,11 @@ pub const STATE_API_KEY: i16 = 32_000;
 pub const STATE_SCHEMAS_MAX: usize = 16;
 
 /// 64 bits of a SHA-256 of the value's encoding. Digests are stored, so this must never change.
+#[cfg(feature = "sha2")]
 pub fn state_digest(value: &impl Serialize) -> u64 {
+    use sha2::{Digest as _, Sha256};
     let mut bytes = Vec::new();
-    messagepack::encode(value, &mut bytes).expect("plain data encodes into a vector");
+    crate::messagepack::encode(value, &mut bytes).expect("plain data encodes into a vector");
     u64::from_be_bytes(*Sha256::digest(bytes).first_chunk().expect("it has 32 bytes"))
 }
 

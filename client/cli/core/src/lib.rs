@@ -9,6 +9,5 @@ pub mod format;
 pub mod pattern;
 pub mod session;
 pub mod stop;
-pub mod target;
 
 use tidemark_formats::position;

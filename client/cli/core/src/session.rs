@@ -5,6 +5,7 @@ use std::time::Duration;
 use tidemark_client::{
     Admin, AdminError, Client, ClientConfig, ConnectError, ConsumeError, GroupError, ProduceError,
     RequestError,
+    target::{Target, TargetError},
 };
 use tidemark_protocol::ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS};
 use tidemark_protocol::{
@@ -15,7 +16,6 @@ use tidemark_protocol::{
 use crate::{
     exit::{CliError, Exit},
     format::output::Output,
-    target::Target,
 };
 
 /// Time limit for the cluster's answers when `--timeout` is not given.
@@ -46,7 +46,7 @@ impl Session {
             request_timeout: self.timeout.unwrap_or(TIMEOUT),
             ..ClientConfig::default()
         };
-        Box::pin(self.target.connect(config)).await
+        Ok(Box::pin(self.target.connect(config)).await?)
     }
 
     /// Names the cluster for people: by its id, its profile and its addresses.
@@ -117,6 +117,13 @@ fn near_names<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> Vec<Strin
     near.into_iter().take(3).map(|(_, candidate)| format!("`{candidate}`")).collect()
 }
 
+impl From<TargetError> for CliError {
+    fn from(TargetError { message, hint, connection }: TargetError) -> Self {
+        let error = connection.map_or_else(|| Self::usage(message), Self::from);
+        Self { hint: hint.or(error.hint), ..error }
+    }
+}
+
 impl From<ConnectError> for CliError {
     fn from(error: ConnectError) -> Self {
         let exit = match error {
@@ -139,7 +146,8 @@ impl From<ConnectError> for CliError {
                 "pass the CA certificate with --ca, or set TIDEMARK_SECURITY_DIR to connect as \
                  the administrator; see `docs/operations/security.md`"
             }
-            ConnectError::LoginRefused { .. } => {
+            ConnectError::NoCredentials { .. } => "check the file of --login or --token-file",
+            ConnectError::LoginRefused { .. } | ConnectError::CredentialsOutdated { .. } => {
                 "the broker's log says whether the user or the password is wrong; `tidemark user list` shows all users"
             }
             ConnectError::Metadata { .. } => {

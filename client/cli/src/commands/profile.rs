@@ -4,7 +4,7 @@ use std::path::{self, Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tidemark_cli_core::target::{read_ca, read_login};
+use tidemark_client::target::{SYSTEM_CA, read_ca, read_login};
 
 use crate::{
     exit::{CliError, Exit},
@@ -172,6 +172,10 @@ fn set(profiles: &mut Profiles, args: SetArgs, flags: Flags) -> Result<(), CliEr
     if name == NONE {
         return Err(CliError::usage(format!("the name `{NONE}` is reserved for no profile")));
     }
+    if flags.identity.cert.is_some() || flags.identity.token_file.is_some() {
+        return Err(CliError::usage("a profile holds no client certificate or token")
+            .with_hint("pass --cert or --token-file to each command"));
+    }
     let mut profile = profiles.profiles.get(&name).cloned().unwrap_or_default();
     let brokers = [at, flags.brokers].concat();
     if !brokers.is_empty() {
@@ -186,7 +190,7 @@ fn set(profiles: &mut Profiles, args: SetArgs, flags: Flags) -> Result<(), CliEr
     }
     if let Some(path) = flags.ca {
         read_ca(&path)?;
-        profile.ca = Some(lasting(&path)?);
+        profile.ca = Some(if path.as_os_str() == SYSTEM_CA { path } else { lasting(&path)? });
     }
     if profile.brokers.is_empty() {
         return Err(CliError::usage(format!("the new profile `{name}` needs --at or --login")));

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use tidemark_client::{
     Client, ClientConfig, ErrorCode, NewTopic, ProducerConfig, ProducerRecord, TransactionalConfig,
     protocol::message::Api,
-    testing::{FakeBroker, Fault},
 };
+use tidemark_fake::{FakeBroker, Fault};
 use tokio::process::Command;
 
 /// The exit code for partly done work; see `exit.rs`.

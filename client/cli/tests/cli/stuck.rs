@@ -6,8 +6,8 @@ use rustix::process::{Pid, Signal, kill_process};
 use tidemark_client::{
     Client, ClientConfig, ErrorCode, NewTopic, ProducerConfig, ProducerRecord,
     protocol::message::Api,
-    testing::{FakeBroker, Fault},
 };
+use tidemark_fake::{FakeBroker, Fault};
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     process::{Child, Command},

@@ -9,7 +9,7 @@ mod crate_root {
 
     #[tokio::test]
     async fn runs() -> Result<(), Box<dyn std::error::Error>> {
-        let broker = tidemark_client::testing::FakeBroker::start().await?;
+        let broker = tidemark_fake::FakeBroker::start().await?;
         let address = broker.address();
         // `address` is any broker of the cluster, such as "127.0.0.1:9092".
         let client = Client::connect(ClientConfig::new(address)).await?;
@@ -28,7 +28,8 @@ mod crate_root {
 }
 
 mod admin {
-    use tidemark_client::{Client, ClientConfig, NewTopic, testing::FakeBroker};
+    use tidemark_client::{Client, ClientConfig, NewTopic};
+    use tidemark_fake::FakeBroker;
 
     #[tokio::test]
     async fn runs() -> Result<(), Box<dyn std::error::Error>> {
@@ -44,7 +45,8 @@ mod admin {
 }
 
 mod client {
-    use tidemark_client::{Client, ClientConfig, testing::FakeBroker};
+    use tidemark_client::{Client, ClientConfig};
+    use tidemark_fake::FakeBroker;
 
     #[tokio::test]
     async fn runs() -> Result<(), Box<dyn std::error::Error>> {
@@ -58,9 +60,8 @@ mod client {
 
 mod client_send {
     use std::time::Duration;
-    use tidemark_client::{
-        Client, ClientConfig, NewTopic, Position, ProducerRecord, testing::FakeBroker,
-    };
+    use tidemark_client::{Client, ClientConfig, NewTopic, Position, ProducerRecord};
+    use tidemark_fake::FakeBroker;
 
     #[tokio::test]
     async fn runs() -> Result<(), Box<dyn std::error::Error>> {
@@ -77,8 +78,9 @@ mod client_send {
 
 mod consumer {
     use std::time::Duration;
-    use tidemark_client::{Client, ClientConfig, NewTopic, ProducerConfig, testing::FakeBroker};
+    use tidemark_client::{Client, ClientConfig, NewTopic, ProducerConfig};
     use tidemark_client::{ConsumerConfig, Position, ProducerRecord};
+    use tidemark_fake::FakeBroker;
 
     #[tokio::test]
     async fn runs() -> Result<(), Box<dyn std::error::Error>> {
@@ -123,8 +125,9 @@ mod login_file {
 }
 
 mod producer {
-    use tidemark_client::{Client, ClientConfig, NewTopic, testing::FakeBroker};
+    use tidemark_client::{Client, ClientConfig, NewTopic};
     use tidemark_client::{ProducerConfig, ProducerRecord};
+    use tidemark_fake::FakeBroker;
 
     #[tokio::test]
     async fn runs() -> Result<(), Box<dyn std::error::Error>> {
@@ -176,11 +179,9 @@ mod queue {
 }
 
 mod fake_broker {
+    use tidemark_client::protocol::message::Api;
     use tidemark_client::{Client, ClientConfig, ErrorCode, NewTopic};
-    use tidemark_client::{
-        protocol::message::Api,
-        testing::{FakeBroker, Fault},
-    };
+    use tidemark_fake::{FakeBroker, Fault};
 
     #[tokio::test]
     async fn runs() -> Result<(), Box<dyn std::error::Error>> {

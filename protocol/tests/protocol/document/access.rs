@@ -81,6 +81,8 @@ fn identity(all: &mut Vec<Sample>) {
     let message = b"n,,n=shop,r=rOprNGfwEbeRWgbNEkqO".to_vec();
     let login = AuthenticateRequest { mechanism: Mechanism::ScramSha256, message };
     api(all, &login, AuthenticateResponse { message: b"r=,s=,i=4096".to_vec() });
+    let token = AuthenticateTokenRequest { token: "eyJhbGciOiJFUzI1NiJ9.e30.c2ln".to_owned() };
+    api(all, &token, AuthenticateTokenResponse { lifetime_ms: 360_000 });
     let user = ActForRequest::user("shop", [10, 0, 0, 1].into());
     api(all, &user, ActForResponse::default());
 }

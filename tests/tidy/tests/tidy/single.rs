@@ -7,7 +7,7 @@ const SINGLE: &[(&str, &[&str])] = &[
     ("saturating_mul(1 <<", BACKOFF),
     ("pause * 2", BACKOFF),
     ("pause_ms * 2", BACKOFF),
-    ("rmp_serde", &["protocol/src/messagepack.rs"]),
+    ("rmp_serde", &["protocol/src/messagepack.rs", "client/src/topic/format.rs"]),
     ("not start with the magic number", &["storage/src/envelope.rs"]),
     ("0xbf58_476d_1ce4_e5b9", &["protocol/src/random.rs"]),
     // Zigzag encoding, as in records. Avro and Protobuf have their own in an independent crate.

@@ -323,6 +323,10 @@ async fn read(
         };
         let batches = match polled {
             Ok(batches) => batches,
+            Err(error @ tidemark_client::ConsumeError::Unreachable { .. }) => {
+                output::note(format_args!("warning: {error}"));
+                continue;
+            }
             Err(error) => {
                 slices.unknown_starts.recover(&mut consumer, error).await?;
                 continue;

@@ -160,6 +160,13 @@ impl Reading<'_> {
                 self.missed += offsets.end - offsets.start;
                 Vec::new()
             }
+            Err(
+                error @ (GroupError::MissingTopic { .. }
+                | GroupError::Consume(ConsumeError::Unreachable { .. })),
+            ) => {
+                output::note(format_args!("warning: {error}"));
+                Vec::new()
+            }
             records => records?,
         };
         self.has_received = !records.is_empty();

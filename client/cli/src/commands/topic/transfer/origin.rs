@@ -126,7 +126,8 @@ impl Origin {
 
 #[cfg(test)]
 mod tests {
-    use tidemark_client::{ClientConfig, NewTopic, ProducerRecord, testing::FakeBroker};
+    use tidemark_client::{ClientConfig, NewTopic, ProducerRecord};
+    use tidemark_fake::FakeBroker;
 
     use super::*;
 

@@ -38,7 +38,6 @@ use tokio::{
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{BrokerState, Fault, locked};
-use crate::tasks;
 
 /// Accepts connections until `stop`.
 pub(super) async fn accept(
@@ -54,7 +53,7 @@ pub(super) async fn accept(
         let Ok((stream, _)) = accepted else { return };
         let broken = locked(&state.connected).clone();
         let state = state.clone();
-        tasks::spawn("fake-connection", "", async move {
+        tokio::spawn(async move {
             state.connections.send_modify(|count| *count += 1);
             tokio::select! {
                 () = broken.cancelled() => {}
@@ -269,7 +268,7 @@ impl Connection {
             isolation: request.isolation,
         };
         let stopped = stop.clone();
-        tasks::spawn("fake-subscription", "", async move {
+        tokio::spawn(async move {
             tokio::select! {
                 () = stopped.cancelled() => {}
                 // An error means that the connection is broken, which ends its own loop, too.

@@ -1,13 +1,18 @@
 //! The login file, which holds everything an application needs to connect as a user.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use serde::Deserialize;
 
+use super::{Credential, Credentials};
 use crate::{Client, ClientConfig, ConnectError, Security, SecurityError};
 
 /// Addresses, user, password and the certificates to trust: what `tidemark user create --save` writes into
-/// `tidemark.toml`.
+/// `tidemark.toml`. The client reads user and password again for each connection, so replacing the file rotates them.
 ///
 /// ```no_run
 /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -21,9 +26,10 @@ use crate::{Client, ClientConfig, ConnectError, Security, SecurityError};
 pub struct LoginFile {
     /// Brokers to begin with.
     pub brokers: Vec<String>,
-    pub user: String,
-    pub password: String,
     pub security: Security,
+    credential: Credential,
+    /// `None`: it is a pipe, and cannot be read again.
+    path: Option<PathBuf>,
 }
 
 #[derive(Deserialize)]
@@ -60,20 +66,31 @@ impl LoginFile {
                 .map_err(|error: SecurityError| unusable(error.to_string()))?,
             None => Security::default(),
         };
-        Ok(Self { brokers, user, password, security })
+        let credential = Credential::Password { user, password };
+        let path = std::path::absolute(path).ok().filter(|path| path.is_file());
+        Ok(Self { brokers, security, credential, path })
+    }
+
+    /// The user and password that the file has at each connection.
+    pub fn credentials(&self) -> Credentials {
+        match self.path.clone() {
+            Some(path) => Credentials::from_file(path, |path| Ok(Self::read(path)?.credential)),
+            None => self.credential.clone().into(),
+        }
     }
 
     /// Connects as the user, to these brokers: those of `config` do not count.
     pub async fn connect(self, config: ClientConfig) -> Result<Client, ConnectError> {
+        let credentials = self.credentials();
         let config = ClientConfig { bootstrap: self.brokers, ..config };
-        Client::connect_as(config, self.security, self.user, self.password).await
+        Client::connect_using(config, self.security, credentials).await
     }
 }
 
 /// Passwords do not belong into logs.
 impl fmt::Debug for LoginFile {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.debug_struct("LoginFile").field("user", &self.user).finish_non_exhaustive()
+        out.debug_struct("LoginFile").field("credential", &self.credential).finish_non_exhaustive()
     }
 }
 

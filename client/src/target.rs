@@ -1,76 +1,37 @@
-//! The cluster that a command talks to: its addresses, the certificates to trust, and the login.
+//! The cluster that a program talks to: its addresses, the certificates to trust, and the login. [`Client::from_env`] and the
+//! CLI choose it here. This module is public for the CLI, and promises no stable API.
 //!
 //! Invariants:
 //! - No client is returned unless every source that names a cluster names the same one.
 //! - A login is used only at addresses that its file, its profile or the command line gives with it,
 //!   at a broker that its own CA verifies, or at a broker with the id of its own cluster.
 
+mod choice;
+mod error;
+mod resolve;
+
 use std::{
-    fmt,
     io::ErrorKind,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use tidemark_client::{Client, ClientConfig, ConnectError, LoginFile, Security};
+use tokio::time::Instant;
 
-use crate::exit::CliError;
+pub use self::{
+    choice::{Addresses, Choice, Given, Identity, Source, Trust},
+    error::TargetError,
+    resolve::{
+        Environment, FlagNames, Flags, IdentityFiles, NO_PROFILE, Profile, resolve, variables,
+    },
+};
+use crate::{Client, ClientConfig, ConnectError, Credentials, LoginFile, Security, tasks::Backoff};
 
-/// Where a broker listens by default.
-const DEFAULT_BROKER: &str = "127.0.0.1:9092";
+/// In place of a file with CA certificates, it names those of the operating system.
+pub const SYSTEM_CA: &str = "system";
 /// Longest wait for the id of a cluster whose CA has already verified the target. Behind a tunnel,
 /// that cluster's own addresses never answer.
 const VERIFIED_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// Where a part of a [`Choice`] comes from.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Source {
-    Flag(&'static str),
-    Variable(&'static str),
-    Profile(String),
-    #[default]
-    Default,
-}
-
-/// A value with its source.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Given<T> {
-    pub source: Source,
-    pub value: T,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Addresses {
-    Listed(Vec<String>),
-    /// The addresses in the login file.
-    OfLogin,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Trust {
-    /// No TLS.
-    #[default]
-    Plain,
-    /// The CA certificates in this file.
-    Ca(PathBuf),
-    /// The `cluster.pem` in this directory, which also authenticates the administrator.
-    Administrator(PathBuf),
-    /// The CA certificates in the login file, or no TLS if it has none.
-    OfLogin,
-}
-
-/// What the flags, the environment and the profiles choose, before any file is read.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Choice {
-    pub addresses: Given<Addresses>,
-    pub trust: Given<Trust>,
-    pub login: Option<Given<PathBuf>>,
-    pub profile: Option<String>,
-    /// Addresses from other sources, which must lead to the same cluster.
-    pub others: Vec<Given<Addresses>>,
-    /// A security directory that has yielded to the login, and must belong to the same cluster.
-    pub unused_dir: Option<Given<PathBuf>>,
-}
 
 /// A [`Choice`] with the content of its login file.
 #[derive(Debug, Default)]
@@ -80,7 +41,7 @@ pub struct Target {
 }
 
 impl Target {
-    pub fn open(choice: Choice) -> Result<Self, CliError> {
+    pub fn open(choice: Choice) -> Result<Self, TargetError> {
         let login = choice.login.as_ref().map(|Given { source, value }| {
             read_login(value).map_err(|error| error.context(source))
         });
@@ -97,17 +58,43 @@ impl Target {
     }
 
     /// Reads the certificates. Commands that never connect work before these exist.
-    pub fn security(&self) -> Result<Security, CliError> {
-        match &self.choice.trust.value {
-            Trust::Plain => Ok(Security::default()),
-            Trust::Ca(path) => read_ca(path),
-            Trust::Administrator(dir) => Security::administrator(dir).map_err(|error| {
-                CliError::usage(error.to_string()).with_hint(
+    pub fn security(&self) -> Result<Security, TargetError> {
+        let security = match &self.choice.trust.value {
+            Trust::Plain => Security::default(),
+            Trust::Ca(path) => read_ca(path)?,
+            Trust::Administrator(dir) => administrator(dir).map_err(|why| {
+                TargetError::usage(why).with_hint(
                     "this directory comes from TIDEMARK_SECURITY_DIR; unset it to connect as \
                      another user, or without TLS",
                 )
-            }),
-            Trust::OfLogin => Ok(self.login_file().security.clone()),
+            })?,
+            Trust::OfLogin => self.login_file().security.clone(),
+        };
+        let Some(Given { source, value: Identity::Certificate { chain, key } }) =
+            &self.choice.identity
+        else {
+            return Ok(security);
+        };
+        let unusable = |path: &Path, why: String| {
+            TargetError::usage(format!(
+                "cannot use the client certificate in {}: {why}",
+                path.display()
+            ))
+            .context(source)
+        };
+        let read =
+            |path| tidemark_text::read(path).map_err(|error| unusable(path, error.to_string()));
+        let presenting =
+            security.identity(read(chain.as_path())?.as_bytes(), read(key.as_path())?.as_bytes());
+        presenting.map_err(|error| unusable(chain, error.to_string()))
+    }
+
+    fn credentials(&self) -> Option<Credentials> {
+        match &self.choice.identity {
+            Some(Given { value: Identity::TokenFile(path), .. }) => {
+                Some(Credentials::token_file(path))
+            }
+            _ => self.login.as_ref().map(LoginFile::credentials),
         }
     }
 
@@ -117,7 +104,7 @@ impl Target {
     }
 
     /// Connects, and checks that all sources name this cluster. The addresses of `config` are ignored.
-    pub async fn connect(&self, config: ClientConfig) -> Result<Client, CliError> {
+    pub async fn connect(&self, config: ClientConfig) -> Result<Client, TargetError> {
         let security = self.security()?;
         let dialer = Dialer { target: self, config, security };
         let own = &self.choice.addresses;
@@ -154,7 +141,7 @@ impl Target {
     }
 
     /// Names both sources if a broker rejects the certificates or the login of another source.
-    fn explain(&self, error: ConnectError) -> CliError {
+    fn explain(&self, error: ConnectError) -> TargetError {
         let Choice { addresses, trust, login, .. } = &self.choice;
         let login = login.as_ref().map(|login| &login.source);
         let has_profile = self.choice.profile.is_some();
@@ -168,7 +155,7 @@ impl Target {
             _ => None,
         };
         let own = &addresses.source;
-        let error = CliError::from(error);
+        let error = TargetError::from(error);
         match suspect.filter(|other| *other != own && !matches!(other, Source::Flag(_))) {
             Some(other) => error.with_hint(format!(
                 "{own} and {other} may name different clusters; {}",
@@ -191,8 +178,8 @@ impl Dialer<'_> {
         let bootstrap = self.target.listed(&at.value).to_vec();
         let config = ClientConfig { bootstrap, ..self.config.clone() };
         let security = self.security.clone();
-        match self.target.login.as_ref().filter(|_| logs_in) {
-            Some(login) => Client::connect_as(config, security, &login.user, &login.password).await,
+        match self.target.credentials().filter(|_| logs_in) {
+            Some(credentials) => Client::connect_using(config, security, credentials).await,
             None => Client::connect_with(config, security).await,
         }
     }
@@ -225,7 +212,7 @@ impl Dialer<'_> {
 
     /// Fails unless `other` names the cluster with this id. Clusters can share a CA, so the CA decides
     /// only if `other` does not answer, or if a flag has given the addresses.
-    async fn compare(&self, id: &str, other: &Given<Addresses>) -> Result<(), CliError> {
+    async fn compare(&self, id: &str, other: &Given<Addresses>) -> Result<(), TargetError> {
         let own = &self.target.choice.addresses.source;
         let asked = self.dial(other, self.may_log_in(other));
         let answer = if !self.is_verified_by(other) {
@@ -247,14 +234,14 @@ impl Dialer<'_> {
                 format!("cannot tell whether {own} and {other} name the same cluster: {error}")
             }
         };
-        Err(CliError::usage(message).with_hint(cure(own, other)))
+        Err(TargetError::usage(message).with_hint(cure(own, other)))
     }
 
     /// Fails unless the target is a cluster of this security directory. A login without that CA proves
     /// nothing, because a cluster can also accept plaintext, or show clients another CA's certificate.
-    async fn compare_dir(&self, dir: &Given<PathBuf>, login: &Source) -> Result<(), CliError> {
+    async fn compare_dir(&self, dir: &Given<PathBuf>, login: &Source) -> Result<(), TargetError> {
         // A directory that this user cannot read names no cluster.
-        let Ok(security) = Security::administrator(&dir.value) else { return Ok(()) };
+        let Ok(security) = administrator(&dir.value) else { return Ok(()) };
         if share_a_ca(&security, &self.security) {
             return Ok(());
         }
@@ -267,25 +254,65 @@ impl Dialer<'_> {
         } else {
             format!("cannot tell whether {login} and {dir} name the same cluster: {error}")
         };
-        Err(CliError::usage(message).with_hint(cure(login, dir)))
+        Err(TargetError::usage(message).with_hint(cure(login, dir)))
     }
 }
 
-pub fn read_login(path: &Path) -> Result<LoginFile, CliError> {
+/// Connects as these variables say, and waits up to `request_timeout` for a cluster that is starting.
+pub(crate) async fn connect_from(
+    environment: &Environment,
+    config: ClientConfig,
+) -> Result<Client, TargetError> {
+    if environment.names_only_a_profile() {
+        return Err(TargetError::usage(
+            "TIDEMARK_PROFILE is set, but only `tidemark` reads profiles",
+        )
+        .with_hint("set TIDEMARK_LOGIN or TIDEMARK_BROKERS"));
+    }
+    let target = Target::open(resolve(&Flags::default(), environment, None)?)?;
+    let deadline = Instant::now() + config.request_timeout;
+    let (mut backoff, mut has_warned) = (Backoff::new(config.retry_schedule()), false);
+    loop {
+        match target.connect(config.clone()).await {
+            Err(error) if error.is_retriable() && Instant::now() < deadline => {
+                if !std::mem::replace(&mut has_warned, true) {
+                    tracing::warn!(%error, "waiting for the cluster");
+                }
+                tokio::time::sleep(backoff.after_failure()).await;
+            }
+            outcome => return outcome,
+        }
+    }
+}
+
+#[cfg(all(feature = "administrator", unix))]
+fn administrator(dir: &Path) -> Result<Security, String> {
+    Security::administrator(dir).map_err(|error| error.to_string())
+}
+
+#[cfg(not(all(feature = "administrator", unix)))]
+fn administrator(_: &Path) -> Result<Security, String> {
+    Err("this needs Unix, and the feature `administrator` of tidemark-client".to_owned())
+}
+
+pub fn read_login(path: &Path) -> Result<LoginFile, TargetError> {
     LoginFile::read(path).map_err(|error| {
-        CliError::usage(error.to_string())
+        TargetError::usage(error.to_string())
             .with_hint("`tidemark user create NAME --print tidemark` writes such a file")
     })
 }
 
-pub fn read_ca(path: &Path) -> Result<Security, CliError> {
+pub fn read_ca(path: &Path) -> Result<Security, TargetError> {
     let unusable = |why: String| {
-        CliError::usage(format!("cannot use the CA certificates in {}: {why}", path.display()))
+        TargetError::usage(format!("cannot use the CA certificates in {}: {why}", path.display()))
             .with_hint(
                 "use the certificate in the cluster's `cluster.pem`, or that of the CA that \
                  issued the broker's certificate",
             )
     };
+    if path == Path::new(SYSTEM_CA) {
+        return Security::system_roots().map_err(|error| unusable(error.to_string()));
+    }
     let authorities = tidemark_text::read(path).map_err(|error| unusable(error.to_string()))?;
     Security::trusting(authorities.as_bytes()).map_err(|error| unusable(error.to_string()))
 }
@@ -321,20 +348,4 @@ fn cure(one: &Source, other: &Source) -> String {
         Source::Default => None,
     });
     cures.collect::<Vec<_>>().join(", or ")
-}
-
-impl Default for Addresses {
-    fn default() -> Self {
-        Self::Listed(vec![DEFAULT_BROKER.to_owned()])
-    }
-}
-
-impl fmt::Display for Source {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Flag(name) | Self::Variable(name) => out.write_str(name),
-            Self::Profile(name) => write!(out, "profile `{name}`"),
-            Self::Default => out.write_str("the default address"),
-        }
-    }
 }

@@ -1,5 +1,7 @@
 //! The order of precedence, as a table.
 
+use tidemark_client::target::Addresses;
+
 use super::*;
 
 /// `old` has only addresses; `kept` has a login too.
@@ -57,6 +59,9 @@ fn resolved(settings: &str) -> Result<Choice, CliError> {
             "$LOGIN" => environment.login = Some(value.into()),
             "$SECURITY_DIR" => environment.security_dir = Some(value.into()),
             "$CA" => environment.ca = Some(value.into()),
+            "--cert" => flags.identity.cert = Some(value.into()),
+            "$CERT" => environment.identity.cert = Some(value.into()),
+            "$TOKEN_FILE" => environment.identity.token_file = Some(value.into()),
             "use" => profiles.current = Some(value.into()),
             _ => panic!("{setting} is not a setting"),
         }
@@ -124,4 +129,18 @@ fn no_combination_takes_parts_from_a_login_that_it_does_not_use() {
 fn a_missing_profile_is_an_error_unless_a_flag_overrides_it() {
     assert!(resolved("$BROKERS $PROFILE=gone").unwrap_err().message.contains("no profile `gone`"));
     assert!(resolved("--brokers $PROFILE=gone").is_ok());
+}
+
+#[test]
+fn a_token_or_certificate_needs_tls_and_stays_with_its_cluster() {
+    let user = |settings| resolved(settings).map(|it| it.identity.map(|it| short(&it.source)));
+    assert_eq!(user("$BROKERS $CA $TOKEN_FILE"), Ok(Some("$TOKEN_FILE".to_owned())));
+    assert_eq!(user("$BROKERS $CA $TOKEN_FILE --cert"), Ok(Some("--cert".to_owned())));
+    for elsewhere in ["--brokers $CA $TOKEN_FILE", "use=old $CA $CERT"] {
+        assert_eq!(user(elsewhere), Ok(None), "{elsewhere}");
+    }
+    for unusable in ["$TOKEN_FILE", "$CA $CERT $TOKEN_FILE", "$LOGIN --cert", "$SECURITY_DIR $CERT"]
+    {
+        assert!(user(unusable).is_err(), "{unusable}");
+    }
 }

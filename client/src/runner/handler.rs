@@ -1,0 +1,128 @@
+//! Processes one record: decodes it, calls the program, retries, and gives up as the program has chosen.
+
+use std::time::Duration;
+
+use tidemark_protocol::backoff::Schedule;
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
+
+use super::{OnFailure, RunError};
+use crate::{
+    BoxError, ConsumedRecord, Format, FormatError, ProducerRecord, Record, Topic, tasks::Backoff,
+    telemetry::HandlerMetrics,
+};
+
+const PAUSES: Schedule = Schedule::doubling(Duration::from_millis(100), Duration::from_secs(5));
+/// Of the error's text in a dead letter.
+const REASON_BYTES_MAX: usize = 1024;
+
+pub(super) struct Policy {
+    pub(super) attempts: u32,
+    /// For one attempt.
+    pub(super) timeout: Duration,
+    pub(super) on_failure: OnFailure,
+}
+
+/// The program's handler, which returns a `T`.
+pub(super) struct Handler<F, Call, T> {
+    pub(super) topic: Topic<F>,
+    pub(super) group: String,
+    pub(super) call: Call,
+    /// Adds the outputs in a `T` to a list.
+    pub(super) collect: fn(T, &mut Vec<ProducerRecord>),
+    pub(super) policy: Policy,
+    pub(super) metrics: HandlerMetrics,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Processed {
+    /// Its offset may be committed.
+    Finished,
+    /// The partition was stopped between two attempts.
+    Interrupted,
+}
+
+impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handler<F, Call, T> {
+    /// Adds to `outputs` only if the record is finished.
+    pub(super) async fn process(
+        &self,
+        record: &ConsumedRecord,
+        outputs: &mut Vec<ProducerRecord>,
+        stop: &CancellationToken,
+    ) -> Result<Processed, RunError> {
+        let &ConsumedRecord { ref topic, partition, offset, .. } = record;
+        let span =
+            tracing::info_span!("record", group = self.group, topic = &**topic, partition, offset);
+        let (mut failures, mut backoff) = (0, Backoff::new(PAUSES));
+        loop {
+            let outcome = match self.topic.decode(record).await {
+                Ok(decoded) => self.attempt(decoded, outputs).instrument(span.clone()).await,
+                Err(FormatError::Registry(error)) => return Err(RunError::Registry(error)),
+                Err(invalid) => Err(format!("cannot decode it: {invalid}").into()),
+            };
+            let Err(error) = outcome else { return Ok(Processed::Finished) };
+            // The registry's failure to encode an output is no more the record's fault than one to decode.
+            let error = match error.downcast::<FormatError>().map(|error| *error) {
+                Ok(FormatError::Registry(error)) => return Err(RunError::Registry(error)),
+                Ok(invalid) => invalid.into(),
+                Err(error) => error,
+            };
+            self.metrics.failures.increment(1);
+            failures += 1;
+            if failures >= self.policy.attempts {
+                return span.in_scope(|| self.give_up(record, error, outputs));
+            }
+            tracing::warn!(parent: &span, %error, failures, "the record has failed, and is tried again");
+            if stop.run_until_cancelled(sleep(backoff.after_failure())).await.is_none() {
+                return Ok(Processed::Interrupted);
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        record: Record<F::Value>,
+        outputs: &mut Vec<ProducerRecord>,
+    ) -> Result<(), BoxError> {
+        let (began, limit) = (Instant::now(), self.policy.timeout);
+        let outcome = timeout_at(began + limit, (self.call)(record)).await;
+        self.metrics.seconds.record(began.elapsed());
+        let returned = outcome
+            .map_err(|_| format!("the handler took longer than max_poll_interval ({limit:?})"))??;
+        (self.collect)(returned, outputs);
+        Ok(())
+    }
+
+    fn give_up(
+        &self,
+        record: &ConsumedRecord,
+        error: BoxError,
+        outputs: &mut Vec<ProducerRecord>,
+    ) -> Result<Processed, RunError> {
+        let ConsumedRecord { topic, partition, offset, key, value, headers, .. } = record.clone();
+        match &self.policy.on_failure {
+            OnFailure::Stop => {
+                return Err(RunError::Record { topic, partition, offset, source: error });
+            }
+            OnFailure::Skip => {}
+            OnFailure::DeadLetter(target) => {
+                let mut reason = error.to_string();
+                reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
+                let letter =
+                    ProducerRecord { key, value, headers, ..ProducerRecord::to(target.clone()) };
+                outputs.push(
+                    letter
+                        .header("__dlq.errors.topic", topic.to_string())
+                        .header("__dlq.errors.partition", partition.to_string())
+                        .header("__dlq.errors.offset", offset.to_string())
+                        .header("__dlq.errors.group", self.group.clone())
+                        .header("__dlq.errors.message", reason),
+                );
+            }
+        }
+        self.metrics.skipped.increment(1);
+        tracing::error!(%error, "the record has failed for good, and is skipped");
+        Ok(Processed::Finished)
+    }
+}
