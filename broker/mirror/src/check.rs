@@ -2,18 +2,20 @@
 
 mod adoption;
 mod fail_back;
+mod groups;
 mod options;
 mod replacement;
 
 use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc, time::Duration};
 
 use tidemark_controller::{
-    CLUSTER_PARTITIONS_MAX, ChangeMirror, ChangedSetting, Image, Topic,
+    CLUSTER_PARTITIONS_MAX, ChangeMirror, ChangedSetting, Image, Topic, TopicConfig,
     names::{check_topic_name, quote},
     settings,
 };
 use tidemark_coordinator::registry::Catalog;
 use tidemark_mirror_core::{
+    adoption::Unkept,
     kafka::{
         Config, DescribeConfigs, Fetch, Limit, ListGroups, OffsetFetch, SourceTopic, Wanted, code,
     },
@@ -23,12 +25,13 @@ use tidemark_mirror_core::{
 };
 use tidemark_node::coordinators::topics::{GROUPS, ensure};
 use tidemark_protocol::{
-    ErrorCode, Failure, PartitionIndex,
+    ErrorCode, Failure, PartitionIndex, TopicId,
     limits::{BATCH_BYTES_MAX, REQUEST_PARTITIONS_MAX},
     messages::{
         ChangeMirrorResponse, MirrorConfig, MirrorTopic, MirrorWaiver, PromotionOptions,
         TopicSettings,
     },
+    risk::DataRisk,
     wildcard,
 };
 use tokio::time::Instant;
@@ -98,6 +101,8 @@ struct Check<'a> {
     response: ChangeMirrorResponse,
     /// The source's schemas.
     catalog: Catalog,
+    /// The adopted topics whose own settings keep more than the source's.
+    unkept: BTreeMap<TopicId, Unkept>,
 }
 
 /// Unless it is a dry run or something blocks that, it also starts the mirror.
@@ -115,9 +120,19 @@ pub(crate) async fn check(
     }
     let findings = crate::source::warnings(node, &request.config.source).await;
     let findings = findings.into_iter().map(|text| Kind::Caveat.of_mirror(text)).collect();
-    let (topics, partitions, response, catalog) = Default::default();
-    let mut check =
-        Check { mirrors, request, client, image, topics, partitions, findings, response, catalog };
+    let (topics, partitions, response, catalog, unkept) = Default::default();
+    let mut check = Check {
+        mirrors,
+        request,
+        client,
+        image,
+        topics,
+        partitions,
+        findings,
+        response,
+        catalog,
+        unkept,
+    };
     if let Err(why) = Box::pin(check.inspect()).await {
         check.findings.push(Kind::Unavailable.of_mirror(why));
     }
@@ -239,9 +254,13 @@ impl Check<'_> {
         self.findings.extend(inventory::left_behind(&mut self.client, &self.image, config).await);
         self.findings.extend(findings::stored(&self.image, name));
         if self.request.is_fail_back {
-            return self.inspect_replaced(&reading, &checked.queues).await;
+            self.inspect_replaced(&reading, &checked.queues).await?;
+        } else {
+            self.findings.extend(findings::halted(&self.image, name));
         }
-        self.findings.extend(findings::halted(&self.image, name));
+        if self.request.adopts {
+            Box::pin(self.inspect_positions(&reading, &checked.queues)).await?;
+        }
         Ok(())
     }
 
@@ -312,9 +331,11 @@ impl Check<'_> {
             ignored_settings(&configs, |text| add(Kind::Information, text));
             let is_adopted =
                 |it: &&Arc<Topic>| self.request.adopts && self.image.mirrored(it.id).is_none();
-            let adopted = self.image.topic(&name).filter(is_adopted);
-            for it in adopted.map_or_default(|topic| self.image.changes_by_adoption(topic, &given))
-            {
+            let Some(adopted) = self.image.topic(&name).filter(is_adopted) else { continue };
+            let config = TopicConfig::new(&settings::understood(&given), &given);
+            let risks = DataRisk::between(&adopted.config, &config.map_err(|it| it.message)?);
+            self.unkept.extend(Unkept::of(&risks).map(|it| (adopted.id, it)));
+            for it in self.image.changes_by_adoption(adopted, &given) {
                 let ChangedSetting { name, from, to } = it;
                 add(Kind::Caveat, format!("{name} changes from {from} to the source's {to}"));
             }

@@ -30,6 +30,7 @@ const TESTS: &[(Kind, &str)] = &[
     (Kind::SchemaConflict, "a_schema_id_that_is_taken"),
     (Kind::Unverified, "an_unverified_partition"),
     (Kind::RestrictedWrites, "writes_that_were_restricted"),
+    (Kind::DeniedWrites, "the_fence_of_the_first_promotion"),
     (Kind::RepeatedJobs, "jobs_that_may_be_repeated_block_a_promotion_until_their_start_is_chosen"),
     (Kind::OlderRecords, "older_records_that_only_this_cluster_has"),
     (Kind::WrongDirection, "a_source_that_was_not_promoted"),

@@ -217,7 +217,11 @@ fn the_settings_of_the_source_compact_no_record_that_it_lacks() -> Result<()> {
         let before = all(&old, "orders");
         write(&new, "orders", "theirs\n");
         new.done(&["topic", "alter", "orders", "--set", "cleanup_policy=compact", "--yes"]);
-        old.done(&["mirror", "start", "west", "--adopt", "--yes"]);
+        let dir = tempfile::tempdir()?;
+        done(
+            &old,
+            &format!("mirror start west --adopt --yes --export-dir {}", dir.path().display()),
+        );
         await_problem(&old, "has stopped")?;
 
         // A round compacts topics in the order of their names.

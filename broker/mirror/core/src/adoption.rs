@@ -2,17 +2,65 @@
 //!
 //! Invariants:
 //!
-//! 1. Every record that this cluster would keep, and that is below the source's log start, is named.
+//! 1. Every record that this cluster would keep is named if it is below the source's log start, or if the
+//!    source's settings would delete it.
 //! 2. A fail-back never takes the cluster that was promoted last for the one that was left.
+//! 3. A group that has no members at the source is not moved back unless the operator has decided that.
 
 use std::ops::Range;
 
-use tidemark_protocol::{LeaderEpoch, Offset};
+use tidemark_protocol::{LeaderEpoch, Offset, risk::DataRisk};
 
 /// The offsets that a partition loses by following the source's log start. `kept` begins at the first
 /// record that its own retention keeps, because it would delete the earlier ones anyway.
 pub fn older_records(kept: Range<Offset>, source_start: Offset) -> Option<Range<Offset>> {
     Some(kept.start..source_start.min(kept.end)).filter(|it| !it.is_empty())
+}
+
+/// The records that a topic's settings keep, and those of its source do not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unkept {
+    OlderThanMs(u64),
+    /// Their keys or sizes decide which.
+    Any,
+}
+
+impl Unkept {
+    /// `risks` are those of the change from the topic's settings to the source's.
+    pub fn of(risks: &[DataRisk]) -> Option<Self> {
+        let mut unkept = None;
+        for risk in risks {
+            match risk {
+                DataRisk::RetentionMs(ms) => unkept = Some(Self::OlderThanMs(*ms)),
+                DataRisk::RetentionBytes(_)
+                | DataRisk::Compaction
+                | DataRisk::CompactionLagMs(_) => {
+                    return Some(Self::Any);
+                }
+                // Each cluster has its own elections and durability, and a tombstone has no value to save.
+                DataRisk::TombstoneRetentionMs(_)
+                | DataRisk::UncleanElection
+                | DataRisk::MemoryDurability => {}
+            }
+        }
+        unkept
+    }
+}
+
+/// A group's position in a partition of both clusters.
+#[derive(Clone, Copy, Debug)]
+pub struct Positions {
+    pub here: Offset,
+    pub at_source: Offset,
+    pub source_end: Offset,
+}
+
+impl Positions {
+    /// Whether the group would read records again with the source's position. One that has read the source's
+    /// whole log, whose last offset may be a barrier, is further here only in records that the source lacks.
+    pub fn moves_back(self) -> bool {
+        self.at_source < self.here.min(self.source_end.saturating_sub(1))
+    }
 }
 
 /// The leader epochs in which each cluster last promoted a topic that it had copied from the other.

@@ -57,7 +57,7 @@ kinds! {
     WrongDirection: Blocker, Warning, Warning;
     /// A fail-back has to replace a topic that may have records of its own.
     Diverged: Blocker, Warning, Warning;
-    /// A group would lose its offsets with a topic that is replaced.
+    /// An adoption would move a group back, or a fail-back delete its offsets with a topic.
     LocalOffsets: Blocker, Warning, Warning;
     /// The source has records or state that the copy does not have yet.
     Behind: Warning, Wait, Wait;
@@ -75,6 +75,8 @@ kinds! {
     RepeatedJobs: Warning, Warning, Blocker;
     /// The source has restricted writes, as a fence or as a revocation, and the operator has not said which.
     RestrictedWrites: Warning, Warning, Blocker;
+    /// A DENY ACL that the promotion does not revert stops a user whose writes are to be restored.
+    DeniedWrites: Warning, Warning, Blocker;
     /// This cluster may allow more than the source.
     LocalAccess: Warning, Warning, Blocker;
 }
@@ -134,6 +136,9 @@ impl Kind {
             }
             Self::RestrictedWrites => {
                 "name the users that were only fenced with --restore-writes USER, or add --restore-no-writes"
+            }
+            Self::DeniedWrites => {
+                "remove them here with Kafka's `kafka-acls.sh --remove`, or leave that user out of --restore-writes"
             }
             Self::LocalAccess => "repeat the source's changes here, or add --keep-local-access",
             _ => return None,

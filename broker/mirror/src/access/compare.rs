@@ -5,6 +5,7 @@
 //! 1. Each ALLOW that only this cluster has, and each DENY that only the source has, is `LocalAccess` unless
 //!    the mirror removes that difference, or it is a write of a user whom the operator has named.
 //! 2. A recent restriction of writes is `RestrictedWrites` until the operator has said whose are reverted.
+//! 3. A named user for whom nothing is reverted has no DENY of writes afterwards, or that is `DeniedWrites`.
 
 use std::collections::BTreeSet;
 
@@ -103,14 +104,19 @@ pub(super) fn restrictions(
     let unknown = (!unknown.is_empty()).then(|| {
         Kind::Caveat.of_mirror(format!(
             "nothing is restored for {unknown}: in the last 24 hours, the mirror has copied no restriction \
-             that can be reverted without allowing more than their earlier writes; see `tidemark user describe`"
+             that can be reverted without allowing more than their earlier writes; see `tidemark user can`"
         ))
     });
-    let denials = fences.denials.iter().map(names::rule);
+    let is_reverted = |user: &String| fences.reverted.iter().any(|it| it.user == *user);
+    let (stopping, denials): (Vec<_>, Vec<_>) =
+        fences.denials.iter().partition(|it| named.contains(&it.user) && !is_reverted(&it.user));
+    let older = "--restore-writes does not revert these ACLs, because the mirror has not recently copied them";
+    let denials = denials.into_iter().map(names::rule);
     [
         listing(Kind::Caveat, reverted, fences.reverted.iter().map(change)),
         listing(kind, kept, fences.kept.iter().map(change)),
         listing(Kind::Caveat, "these ACLs deny writes after the promotion too", denials),
+        listing(Kind::DeniedWrites, older, stopping.into_iter().map(names::rule)),
         unknown,
     ]
     .into_iter()
@@ -177,5 +183,8 @@ mod tests {
         let none = Fences::default();
         assert_eq!(judge(&none, named("shop")), []);
         assert_eq!(judge(&none, named("typo")), [Kind::Caveat]);
+        let denied = Fences { denials: vec![write(Permission::Deny, "shop")], ..Fences::default() };
+        assert_eq!(judge(&denied, named("shop")), [Kind::DeniedWrites]);
+        assert_eq!(judge(&denied, RestoredWrites::Ask), [Kind::Caveat]);
     }
 }

@@ -5,13 +5,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use tidemark_controller::{Image, Topic};
 use tidemark_mirror_core::{
     Halt, PartitionCopy, Standing,
-    adoption::older_records,
+    adoption::{Unkept, older_records},
     kafka::{Limit, Wanted},
     verdict::Kind,
 };
 use tidemark_node::Node;
 use tidemark_protocol::{
-    BrokerId, Offset, TimestampMs, TopicPartition,
+    BrokerId, Offset, TimestampMs, TopicId, TopicPartition,
     batch::BatchHeader,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
@@ -37,7 +37,7 @@ type Partitions = Vec<(TopicPartition, i32, Wanted)>;
 
 impl Check<'_> {
     /// The selected partitions that exist here, in the topics that are chosen.
-    fn existing(&self, is_chosen: impl Fn(&Topic) -> bool) -> Partitions {
+    pub(super) fn existing(&self, is_chosen: impl Fn(&Topic) -> bool) -> Partitions {
         let existing = self.partitions.iter().filter_map(|((name, partition), leader, wanted)| {
             let topic = self.image.topic(name).filter(|it| is_chosen(it))?;
             let id = TopicPartition { topic_id: topic.id, partition: *partition };
@@ -92,20 +92,31 @@ impl Check<'_> {
         Ok(())
     }
 
-    /// Finds the records that these partitions lose, because the source has deleted them.
+    /// Finds the records that these partitions lose, because the source has deleted them or its settings will.
     async fn inspect_older(&mut self, mut partitions: Partitions) -> Result<(), String> {
         let (node, isolation) = (&self.mirrors.node, Isolation::ReadUncommitted);
         let source_starts = self.client.limits(&partitions, Limit::Start).await?;
-        partitions.retain(|(id, ..)| source_starts[id] != Ok(0));
+        partitions.retain(|(id, ..)| {
+            source_starts[id] != Ok(0) || self.unkept.contains_key(&id.topic_id)
+        });
         let all = |kind| partitions.iter().map(|(id, ..)| query(*id, kind)).collect::<Vec<_>>();
         let starts = local_offsets(node, &all(OffsetQuery::Earliest), isolation).await;
         let ends = local_offsets(node, &all(OffsetQuery::Latest), isolation).await;
-        let searches = all(OffsetQuery::Timestamp).into_iter().filter_map(|mut it| {
-            let id = it.partition;
-            it.timestamp_ms = kept_since_ms(&self.image, id, node.clock.wall_ms())?;
-            (starts.get(&id)? < source_starts[&id].as_ref().ok()?).then_some(it)
+        let now_ms = node.clock.wall_ms();
+        let searches = |since_ms: &dyn Fn(TopicId) -> Option<TimestampMs>| -> Vec<_> {
+            let search = |query: ListOffsetsPartition| {
+                let timestamp_ms = since_ms(query.partition.topic_id)?;
+                Some(ListOffsetsPartition { timestamp_ms, ..query })
+            };
+            all(OffsetQuery::Timestamp).into_iter().filter_map(search).collect()
+        };
+        let own = searches(&|id| kept_since_ms(&self.image, id, now_ms));
+        let of_source = searches(&|id| match self.unkept.get(&id)? {
+            Unkept::OlderThanMs(ms) => Some(now_ms.saturating_sub_unsigned(*ms).max(0)),
+            Unkept::Any => None,
         });
-        let retained = local_offsets(node, &searches.collect::<Vec<_>>(), isolation).await;
+        let retained = local_offsets(node, &own, isolation).await;
+        let retained_by_source = local_offsets(node, &of_source, isolation).await;
         let mut counts = BTreeMap::<&str, u64>::new();
         for (id, _, Wanted { topic, partition, .. }) in &partitions {
             let first = retained.get(id).or(starts.get(id));
@@ -117,7 +128,9 @@ impl Check<'_> {
                 self.findings.push(Kind::Unavailable.of_topic(topic, text));
                 continue;
             };
-            if let Some(older) = older_records(*first..*end, *source_start) {
+            let unkept = self.unkept.contains_key(&id.topic_id);
+            let unkept_end = if unkept { *retained_by_source.get(id).unwrap_or(end) } else { 0 };
+            if let Some(older) = older_records(*first..*end, unkept_end.max(*source_start)) {
                 *counts.entry(topic).or_default() += older.end - older.start;
                 let (topic, partition) = (topic.to_string(), *partition);
                 let older = OlderRecords { topic, partition, start: older.start, end: older.end };
@@ -126,8 +139,8 @@ impl Check<'_> {
         }
         for (topic, count) in counts {
             let text = format!(
-                "the source has deleted up to {count} older records that the retention here keeps, and the \
-                 adoption deletes them here too"
+                "the adoption deletes up to {count} older records that the settings here keep, because the \
+                 source has deleted them, or its retention or compaction would"
             );
             self.findings.push(Kind::OlderRecords.of_topic(topic, text));
         }
@@ -164,10 +177,9 @@ impl Check<'_> {
 }
 
 /// The time of the oldest records that a partition's own retention keeps. `None`: it may keep all.
-fn kept_since_ms(image: &Image, id: TopicPartition, now_ms: TimestampMs) -> Option<TimestampMs> {
+fn kept_since_ms(image: &Image, id: TopicId, now_ms: TimestampMs) -> Option<TimestampMs> {
     // A copy that has settings to get back has the source's retention.
-    let topic =
-        image.topic_by_id(id.topic_id).filter(|it| image.cleanup_to_restore(it).is_empty())?;
+    let topic = image.topic_by_id(id).filter(|it| image.cleanup_to_restore(it).is_empty())?;
     let retention_ms = topic.config.retention_ms.filter(|_| topic.config.cleanup_policy.delete)?;
     Some(now_ms.saturating_sub_unsigned(retention_ms)).filter(|ms| *ms > 0)
 }

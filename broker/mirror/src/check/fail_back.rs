@@ -85,6 +85,11 @@ impl Check<'_> {
             )));
             return Ok(ControlFlow::Break(()));
         }
+        let is_new =
+            |name: &&Arc<str>| image.topic(name).is_none() && !promoted.contains_key(&***name);
+        let text = "exists only at the source, and is copied too; add --exclude if an earlier mirror left it out";
+        self.findings
+            .extend(selected.iter().filter(is_new).map(|it| Kind::Caveat.of_topic(it, text)));
         let (mut used_here, mut unrelated) = (Vec::new(), Vec::new());
         let existing = selected.iter().filter_map(|name| image.topic(name));
         for topic in existing.filter(|it| image.mirrored(it.id).is_none()) {

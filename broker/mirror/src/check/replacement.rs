@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Most groups that a finding names. The operator has to decide about each of them.
-const NAMED_MAX: usize = 50;
+pub(super) const NAMED_MAX: usize = 50;
 
 impl Check<'_> {
     /// `offsets` and `queues` are the source's.
@@ -61,6 +61,7 @@ impl Check<'_> {
                 }
             }
         }
+        let mut lost_queues = BTreeMap::<TopicId, BTreeSet<String>>::new();
         for ours in &our_queues {
             let theirs = queues.iter().find(|it| it.group == ours.group);
             let theirs = theirs.filter(|it| self.request.config.groups.includes(&it.group));
@@ -68,7 +69,7 @@ impl Check<'_> {
                 let source_id = self.client.cluster.topics.get(&topic.name).and_then(|it| it.id);
                 if !theirs.is_some_and(|it| it.topics.iter().any(|(id, _)| Some(*id) == source_id))
                 {
-                    lost.entry(topic.id).or_default().insert(quote(&ours.group));
+                    lost_queues.entry(topic.id).or_default().insert(quote(&ours.group));
                 }
             }
         }
@@ -77,6 +78,14 @@ impl Check<'_> {
                 "only this cluster has the offsets of group {}, which would be deleted with it; set them at \
                  the source with `tidemark group seek` and include the group in the mirror, or run `tidemark \
                  group delete` here",
+                first_of(NAMED_MAX, groups)
+            );
+            self.findings.push(Kind::LocalOffsets.of_topic(&replaced[&id].name, text));
+        }
+        for (id, groups) in lost_queues {
+            let text = format!(
+                "only this cluster has the progress of share group {}, which would be deleted with it; move \
+                 its workers to the source and include the group in the mirror, or run `tidemark group delete` here",
                 first_of(NAMED_MAX, groups)
             );
             self.findings.push(Kind::LocalOffsets.of_topic(&replaced[&id].name, text));

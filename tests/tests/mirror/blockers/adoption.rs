@@ -2,6 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use serde_json::Value;
+use tidemark_client::AccessChanges;
+use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind, Rule};
 use tidemark_tests::{
     cli::Cli,
     rigs::bucket::{done, produce, records},
@@ -9,7 +11,7 @@ use tidemark_tests::{
 };
 
 use super::{assert_blocked, assert_promotion_blocked, assert_serves, with_orders};
-use crate::mirror::{all, await_last, await_problem, joined, next_of};
+use crate::mirror::{all, await_last, await_problem, joined, may_write, next_of};
 
 /// Promotes `west`, which then gets the records 11 to 19. The barrier has taken offset 10.
 fn move_west(new: &Cli, flags: &str) {
@@ -74,6 +76,81 @@ fn a_plain_adoption_saves_older_records_too() -> Result<()> {
 }
 
 #[test]
+fn history_that_the_settings_of_the_source_would_delete() -> Result<()> {
+    for setting in ["cleanup_policy=compact", "retention_bytes=1GiB", "retention_ms=1ms"] {
+        with_orders(|east, west| {
+            let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
+            move_west(&new, "");
+            done(&new, &format!("topic alter orders --set {setting} --yes"));
+            assert_blocked(
+                &old,
+                "mirror failback west --yes",
+                &["10 older records", "--export-dir"],
+            );
+            let adopt =
+                format!("mirror start west --adopt --export-dir {} -o json", dir.path().display());
+            assert_eq!(exported(&old, &done(&old, &adopt).json()["saved"][0])?, records(0..10));
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+#[test]
+fn groups_that_are_further_here() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        done(&old, "group seek reports orders --to 2 --yes");
+        done(&old, "consume orders --queue mailer -n 1");
+        move_west(&new, "");
+        done(&old, "group seek reports orders --to 7 --yes");
+        done(&old, "consume orders --queue mailer -n 3");
+        for flag in ["--dry-run", "--yes"] {
+            let advice = ["\"mailer\", \"reports\" is further here", "group seek", "group delete"];
+            assert_blocked(&old, &format!("mirror failback west {flag}"), &advice);
+        }
+        done(&new, "group seek reports orders --to 7 --yes");
+        done(&old, "group delete mailer --yes");
+        done(&old, "mirror failback west --yes");
+        assert_eq!(next_of(&old, "reports"), records(7..8));
+        assert_eq!(done(&old, "consume orders --queue mailer -n 1").text(), records(1..2));
+        assert_blocked(&old, "mirror failback west --no-promote --yes", &["the one in use"]);
+        assert_serves(&old, &joined(&[0..10, 11..20]), &[]);
+        Ok(())
+    })
+}
+
+#[test]
+fn the_fence_of_the_first_promotion() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        let fence = vec![Rule {
+            resource: ResourceKind::Topic,
+            pattern: Pattern::Literal,
+            name: "orders".to_owned(),
+            user: "shop".to_owned(),
+            host: "*".to_owned(),
+            operation: Operation::Write,
+            permission: Permission::Deny,
+        }];
+        let change = |changes| east.ask(async |admin| Ok(admin.change_access(changes).await?));
+        done(&old, "user grant shop --token --produce orders");
+        done(&new, "mirror start east --access --allow-open");
+        eventually("the ACLs", || Ok(may_write(&new, "shop")))?;
+        change(AccessChanges { add_rules: fence.clone(), ..AccessChanges::default() })?;
+        done(&new, "mirror promote east --restore-writes shop");
+        let fail_back = "mirror failback west --allow-open --restore-writes shop";
+        for flag in ["--dry-run", "--yes"] {
+            assert_blocked(&old, &format!("{fail_back} {flag}"), &["deny \"shop\"", "remove them"]);
+        }
+        change(AccessChanges { remove_rules: fence, ..AccessChanges::default() })?;
+        done(&old, &format!("{fail_back} --yes"));
+        assert_serves(&old, &records(0..10), &["shop"]);
+        Ok(())
+    })
+}
+
+#[test]
 fn a_source_that_was_not_promoted() -> Result<()> {
     with_orders(|east, west| {
         let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
@@ -129,8 +206,9 @@ fn groups_that_stayed() -> Result<()> {
         produce(&old, "orders", 50..52);
         let fail_back = format!("mirror failback west --export-dir {}", dir.path().display());
         for flag in ["--dry-run", "--yes"] {
-            let advice = ["\"mailer\", \"reports\"", "group seek", "group delete"];
-            assert_blocked(&old, &format!("{fail_back} {flag}"), &advice);
+            for advice in [["\"reports\"", "group seek"], ["\"mailer\"", "move its workers"]] {
+                assert_blocked(&old, &format!("{fail_back} {flag}"), &advice);
+            }
         }
         done(&new, "group seek reports orders --to 7 --yes");
         done(&old, "group delete mailer --yes");

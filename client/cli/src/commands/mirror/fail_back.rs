@@ -53,7 +53,8 @@ const CAUGHT_UP_MS: u64 = 5_000;
 /// saved there, and the topic is copied again as by `tidemark mirror resync`. Of a compacted topic, or a
 /// partition whose diverged part has transactions, all records are saved, so check before you replay them.
 ///
-/// --export-dir also saves the older records that the source has deleted and the retention here keeps.
+/// --export-dir also saves the older records that the settings here keep, and that the source has deleted
+/// or its settings would.
 ///
 /// It exits with 4 if a step is blocked. Run the same command to resume. --dry-run lists what would be
 /// deleted, and the settings that would change.
@@ -172,7 +173,14 @@ impl Run<'_> {
         report.topics = response.topics.iter().map(|it| it.name.clone()).collect();
         report.diverged = stopped(&response.topics);
         report.verdict = Verdict::take_from(&mut response);
-        report.already_complete = response.is_complete;
+        report.already_complete = response.is_complete && !args.no_promote;
+        if response.is_complete && args.no_promote {
+            report.verdict.blockers.push(
+                "the topics were last promoted here, so this cluster is the one in use; to make the other \
+                 one its standby, run `tidemark mirror failback --no-promote` there"
+                    .to_owned(),
+            );
+        }
         Ok(response.older_records)
     }
 

@@ -1,4 +1,4 @@
-//! Saves the records that an adoption deletes, because the source has deleted them.
+//! Saves the records that an adoption deletes, because the source has deleted them or its settings would.
 
 use std::{
     fmt,
