@@ -17,7 +17,6 @@ use crate::{Context, catalog::is_in_charge};
 const RECHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const FILE: &str = "bucket-in-use";
 const FILE_BYTES_MAX: usize = 64 << 10;
-const OBJECT_BYTES_MAX: u64 = 64 << 10;
 const OBJECT_CONTENT: &[u8] = b"Tidemark knows its bucket by this object. Do not delete it.\n";
 
 /// Fails if this node must not rely on the store.
@@ -45,10 +44,7 @@ pub(super) async fn check(context: Context<'_>) -> Result<(), BucketError> {
 /// does not respond changes nothing.
 pub(super) async fn recheck(context: Context<'_>) -> Result<(), BucketError> {
     let Context { node, handle } = context;
-    let name = layout::in_use(&node.cluster_id);
-    // Unlike a request for its size, a refused download says why.
-    if handle.bucket.store().get(name, OBJECT_BYTES_MAX).await?.is_none() {
-        handle.state().is_writable = false;
+    if handle.suspend_if_replaced(&node.cluster_id).await? {
         check(context).await?;
     }
     let mut state = handle.state();

@@ -16,7 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use tidemark_bucket::{BackupKey, Bucket, CloudStore};
+use tidemark_bucket::{BackupKey, Bucket, BucketError, CloudStore, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
 use tidemark_partitions::remote::Cache;
 use tidemark_protocol::{BrokerId, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic};
@@ -163,6 +163,18 @@ pub struct NodeResources<'a> {
 }
 
 impl BucketHandle {
+    /// Stops writes to a store that lacks the object by which this cluster knows its bucket, such as a directory
+    /// that is not mounted. Returns whether it lacks that.
+    pub async fn suspend_if_replaced(&self, cluster_id: &str) -> Result<bool, BucketError> {
+        const OBJECT_BYTES_MAX: u64 = 64 << 10;
+        // Unlike a request for its size, a refused download says why.
+        let found = self.bucket.store().get(layout::in_use(cluster_id), OBJECT_BYTES_MAX).await?;
+        if found.is_none() {
+            self.state().is_writable = false;
+        }
+        Ok(found.is_none())
+    }
+
     pub fn new(
         bucket: Bucket,
         data_dir: &DataDir<Disk>,

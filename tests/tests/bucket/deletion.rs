@@ -1,6 +1,6 @@
 //! A topic that is deleted by mistake, and restored while its applications run.
 
-use std::time::Duration;
+use std::{fs, path::Path, time::Duration};
 
 use anyhow::Result;
 use tidemark_client::{Client, ProducerConfig, ProducerRecord, TransactionalConfig};
@@ -131,10 +131,35 @@ fn a_topic_that_a_client_has_created_again_is_not_taken_for_the_deleted_one() ->
         let id = deleted["topics"][0]["id"].as_str().expect("a topic has an id");
         done(&cli, "topic create orders");
         run(&cli, "topic restore orders --as back").exits(CONFLICT).says(&[id]);
-        produce(&cli, "orders", 0..1);
+        produce(&cli, "orders", 0..20);
         done(&cli, "topic delete orders --yes");
         run(&cli, "topic restore orders").exits(CONFLICT).says(&[id]);
         done(&cli, &format!("topic restore {id}"));
+        assert_holds(&cli, "orders", 0..10);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_deletion_waits_for_a_store_that_is_not_mounted() -> Result<()> {
+    let store = Store::new()?;
+    cluster::with(store.copying_on_demand(), |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        sync(&cli);
+        produce(&cli, "orders", 0..10);
+        let mount = Path::new(store.url.trim_start_matches("file://").trim_end_matches('/'));
+        let away = mount.with_extension("away");
+        fs::rename(mount, &away)?;
+        fs::create_dir(mount)?;
+        let deletion = cli.command(&["topic", "delete", "orders", "--yes"]).spawn()?;
+        eventually("the check of the store", || {
+            Ok(run(&cli, "bucket status").text().contains("mount the directory"))
+        })?;
+        fs::remove_dir_all(mount)?;
+        fs::rename(&away, mount)?;
+        assert!(deletion.wait_with_output()?.status.success());
+        done(&cli, "topic restore orders");
         assert_holds(&cli, "orders", 0..10);
         Ok(())
     })

@@ -260,3 +260,31 @@ fn a_restored_topic_gets_back_the_subject_that_was_deleted_with_it() -> Result<(
         Ok(())
     })
 }
+
+#[test]
+fn a_subject_that_was_deleted_after_its_topic_returns_or_is_a_shortfall() -> Result<()> {
+    let store = Store::new()?;
+    let (source, id) = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        let id = register(&cli, "orders-value")?;
+        done(&cli, "produce orders --value order");
+        let deleted = done(&cli, "topic delete orders --yes -o json").json();
+        done(&cli, "schema delete orders-value --yes");
+        done(&cli, "schema delete orders-value --permanent --yes");
+        cli.pipe(&["schema", "register", "orders-value", "-", "--type", "avro"], b"\"int\"")
+            .exits(0);
+        sync(&cli);
+        let topic = deleted["topics"][0]["id"].as_str().context("a topic has an id")?;
+        let source = format!("{topic} --from {}", cluster_id(&cli)?);
+        let restored = run(&cli, "topic restore orders");
+        assert!(restored.exits(PARTIAL).text().contains(&format!("with schema id {id},")));
+        Ok((source, id))
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, &format!("topic restore {source}"));
+        assert_eq!(id_of(&cli, "orders-value")?, id);
+        Ok(())
+    })
+}

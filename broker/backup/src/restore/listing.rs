@@ -104,7 +104,7 @@ pub(super) async fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopi
     let others = others.filter(|it| it.deleted_ms.is_some() && !it.is_expired).rev();
     let others: Vec<_> = others.take(NAMESAKES_MAX).collect();
     if !others.is_empty() {
-        refuse_small_successor(restore, topic, &others).await?;
+        refuse_successor(restore, topic, &others).await?;
         let ids: Vec<_> = others.iter().map(|it| it.id.to_string()).collect();
         report.warn(format!(
             "the backup also has deleted topics named {}; to restore one of them, give its id instead \
@@ -116,19 +116,20 @@ pub(super) async fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopi
     Ok(shown(&broker.image(), topic, name))
 }
 
-/// A running client creates a deleted topic again, and that one is hardly what the operator wants.
-async fn refuse_small_successor(
+/// A running client creates a deleted topic again, and that one is hardly what the operator wants. A successor that was
+/// restored is wanted, unless it has lost records since.
+async fn refuse_successor(
     restore: &Restore<'_>,
     topic: &CatalogTopic,
     earlier: &[&CatalogTopic],
 ) -> Result<(), Failure> {
-    let records = count_records(restore, topic).await?;
+    let Contents { records, was_restored } = contents(restore, topic).await?;
     if records > 0 && (restore.request.at_ms.is_some() || topic.deleted_ms.is_none()) {
         return Ok(());
     }
     for other in earlier {
-        let more = count_records(restore, other).await?;
-        if more > records {
+        let more = contents(restore, other).await?.records;
+        if more > if was_restored { records } else { 0 } {
             let message = format!(
                 "several topics were named {}; give an id instead of the name: {} for the last one, with {records} \
                  records, or {} for an earlier one with {more}",
@@ -142,16 +143,23 @@ async fn refuse_small_successor(
     Ok(())
 }
 
-async fn count_records(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<u64, Failure> {
-    let mut count = 0;
+#[derive(Default)]
+struct Contents {
+    records: u64,
+    was_restored: bool,
+}
+
+async fn contents(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<Contents, Failure> {
+    let mut contents = Contents::default();
     for partition in 0..topic.partitions {
         let dir =
             layout::partition(restore.cluster_id, TopicPartition { topic_id: topic.id, partition });
         let state =
             Box::pin(plan(restore.bucket, &dir, Wanted::at(restore.request.at_ms))).await?.state;
-        count += state.end - state.start;
+        contents.records += state.end - state.start;
+        contents.was_restored |= state.restored.is_some();
     }
-    Ok(count)
+    Ok(contents)
 }
 
 pub(super) fn by_id<'a>(restore: &Restore<'a>, id: TopicId) -> Result<&'a CatalogTopic, Failure> {

@@ -77,7 +77,6 @@ pub(super) async fn restore_of_topics(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
-    // The newest state has all versions that the records of any time can use.
     let Some(Backup { state, .. }) = read(restore, AsOf::NEWEST).await? else { return Ok(()) };
     let ids = SourceIds::load(restore).await?;
     let taken = ids.taken(&state).await?;
@@ -91,11 +90,18 @@ pub(super) async fn restore_of_topics(
     let mut items = Items::load(restore, IMPORTED).await?;
     for (source, name) in topics {
         let is_repeated = restored_as(&restore.broker.image(), name, source.id).is_some();
-        for (SchemaVersion { subject, version, id, .. }, addition) in
-            state.imports_of_topic(&source.name, name)
-        {
+        // Versions may have been deleted since, and the newest records may use later ones than the cut has.
+        let earlier = read_with(restore, source).await?;
+        let states = earlier.iter().map(|backup| &backup.state).chain([&state]);
+        let imports: Vec<_> =
+            states.flat_map(|it| it.imports_of_topic(&source.name, name)).collect();
+        let mut seen = BTreeSet::new();
+        for (SchemaVersion { subject, version, id, .. }, addition) in imports {
             let schema_id = SchemaId::new(context_of(&subject), id);
             let item = format!("version {version} {subject}");
+            if !seen.insert(item.clone()) {
+                continue;
+            }
             own.insert(schema_id.clone());
             if is_repeated && !items.is_due(&item) {
                 continue;
@@ -128,55 +134,45 @@ pub(super) async fn restore_of_topics(
     items.store().await
 }
 
+/// The registry as it was at the time to which a topic is restored. `None`: that is its newest state.
+async fn read_with(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<Option<Backup>, Failure> {
+    // The deletion of an empty topic does not wait for the registry's upload.
+    let has_registry =
+        |cut: &ConsistentCut| registry(restore).is_some_and(|it| cut.topic(it.id).is_some());
+    let closed = restore.closed(topic).await?.filter(has_registry);
+    let at_deletion = || AsOf::basis(restore.basis_of(topic, closed.as_ref()));
+    let as_of = restore.is_wanted_as_deleted(topic).then(at_deletion);
+    let Some(as_of) = as_of.or(earlier_state(restore)) else { return Ok(None) };
+    read(restore, as_of).await
+}
+
 /// Imports the schemas that topics of this cluster had then, and that have been deleted since.
 pub(super) async fn restore_deleted(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
-    use ErrorCode::{UnknownSchema, UnknownSchemaVersion, UnknownSubject};
     for (source, name) in topics {
-        // The deletion of an empty topic does not wait for the registry's upload.
-        let has_registry =
-            |cut: &ConsistentCut| registry(restore).is_some_and(|it| cut.topic(it.id).is_some());
-        let closed = restore.closed(source).await?.filter(has_registry);
-        let at_deletion = || AsOf::basis(restore.basis_of(source, closed.as_ref()));
-        let as_of = restore.is_wanted_as_deleted(source).then(at_deletion);
-        let Some(as_of) = as_of.or(earlier_state(restore)) else { continue };
-        let Some(Backup { state, .. }) = read(restore, as_of).await? else { continue };
+        let Some(Backup { state, .. }) = read_with(restore, source).await? else { continue };
         for (SchemaVersion { subject, version, id, is_deleted, .. }, addition) in
             state.imports_of_topic(&source.name, name)
         {
             // Consumers need only the id. The producers of a topic that gets its name back need the subject too.
-            let lookup = if source.name == *name && !is_deleted {
-                RegistryCall::Version {
-                    subject: subject.clone(),
-                    version: Some(version),
-                    deleted: false,
-                }
-            } else {
-                RegistryCall::Schema {
-                    key: SchemaKey::Id(id),
-                    subject: context_of(&subject).to_owned(),
-                }
-            };
-            let outcome = match call(restore, lookup.clone()).await {
-                Err(Failure {
-                    code: UnknownSchema | UnknownSchemaVersion | UnknownSubject,
-                    ..
-                }) => {
-                    match restore
-                        .broker
-                        .registry
-                        .store(addition, Instant::now() + CALL_TIMEOUT)
-                        .await
-                    {
-                        // An import undoes no soft deletion.
-                        Ok(_) => call(restore, lookup).await,
-                        refused => refused,
-                    }
-                }
-                outcome => outcome,
-            };
+            let context = context_of(&subject).to_owned();
+            let mut needed =
+                vec![RegistryCall::Schema { key: SchemaKey::Id(id), subject: context }];
+            if source.name == *name && !is_deleted {
+                let (subject, version) = (subject.clone(), Some(version));
+                needed.push(RegistryCall::Version { subject, version, deleted: false });
+            }
+            let mut outcome = look_up(restore, &needed).await;
+            if outcome.as_ref().is_err_and(is_unknown) {
+                let deadline = Instant::now() + CALL_TIMEOUT;
+                outcome = match restore.broker.registry.store(addition, deadline).await {
+                    // An import undoes no soft deletion.
+                    Ok(_) => look_up(restore, &needed).await,
+                    Err(refusal) => Err(refusal),
+                };
+            }
             report_refusal(restore, outcome, || {
                 format!(
                     "topic {} lacks version {version} of {}, with schema id {id}, which was deleted and cannot be \
@@ -190,10 +186,22 @@ pub(super) async fn restore_deleted(
     Ok(())
 }
 
+async fn look_up(restore: &Restore<'_>, lookups: &[RegistryCall]) -> Result<(), Failure> {
+    for lookup in lookups {
+        call(restore, lookup.clone()).await?;
+    }
+    Ok(())
+}
+
+fn is_unknown(failure: &Failure) -> bool {
+    use ErrorCode::{UnknownSchema, UnknownSchemaVersion, UnknownSubject};
+    matches!(failure.code, UnknownSchema | UnknownSchemaVersion | UnknownSubject)
+}
+
 /// A failure that another attempt could cure ends the step instead.
-fn report_refusal(
+fn report_refusal<T>(
     restore: &Restore<'_>,
-    outcome: Result<RegistryResponse, Failure>,
+    outcome: Result<T, Failure>,
     consequence: impl FnOnce() -> String,
 ) -> Result<(), Failure> {
     match outcome {

@@ -221,6 +221,10 @@ fn handle(node: &Node) -> &BucketHandle {
     node.bucket.as_ref().expect("only a node with a bucket closes topics")
 }
 
+fn require_writable(handle: &BucketHandle) -> Result<(), &'static str> {
+    handle.state().is_writable.ok_or("the store has not passed its check")
+}
+
 impl Uploaded {
     /// Stores its cut. Call it at once when the topic has been deleted with these leaderships.
     pub async fn record(self, node: &Node) -> Result<(), String> {
@@ -234,9 +238,7 @@ impl Uploaded {
     }
 
     async fn store(&self, node: &Node) -> Result<(), String> {
-        if !handle(node).state().is_writable {
-            return Err("the store has not passed its check".to_owned());
-        }
+        require_writable(handle(node))?;
         let storing = self.cut.store_for_deleted(&handle(node).bucket, &node.cluster_id, self.id);
         let stored = timeout(REQUEST_TIMEOUT, storing).await;
         stored.map_err(|_elapsed| "the store does not respond")?.map_err(|error| error.to_string())
@@ -261,6 +263,11 @@ pub async fn take_part(
     // An append may be in progress.
     for shard in views.iter().map(|view| view.shard.index).collect::<BTreeSet<_>>() {
         node.shards[shard].ask(|reply| Command::Barrier { reply }).await?;
+    }
+    if views.iter().any(|view| view.reader.log_end_offset() > 0) {
+        // A store that does not respond fails the upload itself.
+        drop(handle.suspend_if_replaced(&node.cluster_id).await);
+        require_writable(handle).map_err(|why| Failure::new(ErrorCode::NotReady, why))?;
     }
     let (mut response, mut positions) = (ConsistentCutResponse::default(), Vec::new());
     let mut delay = Ok(());

@@ -202,10 +202,27 @@ impl Restore {
         if response.is_cut_outdated && !self.accepts_any_cut && !self.has_begun {
             return Err(outdated_cut(response.cut_ms.unwrap_or(0)));
         }
+        if !response.checks_deletions && !self.has_begun {
+            self.refuse_unchecked_exposure(&response.cluster_id).await?;
+        }
         self.request.source = Some(response.cluster_id.clone());
         self.group_partitions = response.group_partitions;
         self.report.add(&response);
         Ok(response)
+    }
+
+    /// A broker of 0.5.0 would restore the backup of a secured cluster into an open one.
+    async fn refuse_unchecked_exposure(&self, source: &str) -> Result<(), CliError> {
+        if self.request.allows_open
+            || self.admin.newest_metadata(None).await?.cluster_id == source
+            || self.admin.describe_access(None).await?.enforced
+        {
+            return Ok(());
+        }
+        let message = "this cluster enforces no ACLs, and its broker runs release 0.5.0, which does not check \
+                       whether the source did; nothing was restored";
+        Err(CliError::new(Exit::Conflict, message)
+            .with_hint("upgrade the brokers, or add --allow-open"))
     }
 
     /// Returns the topics that the broker has described.
@@ -439,6 +456,11 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
         let why =
             "the broker runs release 0.5.0, which does not upload a topic before its deletion";
         restore.report.shortfalls.push(format!("the topic may lack its last records: {why}"));
+    }
+    let has_schemas = metadata.topics.iter().any(|topic| topic.name == REGISTRY_TOPIC);
+    if at.is_some() && has_schemas && !checks_deletions {
+        let why = "the broker runs release 0.5.0, which does not restore deleted ones";
+        restore.report.shortfalls.push(format!("schemas may be missing: {why}"));
     }
     // A deletion has uploaded the records and the offsets, or the broker reports that.
     if let Some(why) = uploaded.err().filter(|_| !is_deleted) {

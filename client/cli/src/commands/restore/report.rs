@@ -58,7 +58,7 @@ pub(super) struct Topic {
     untrimmed: u64,
     /// Offsets after the consistent cut, which stay in the bucket.
     left_out: u64,
-    /// The limits of retention that were removed, as `NAME=VALUE`.
+    /// The limits of retention and compaction that were removed, as `NAME=VALUE`.
     suspended: Vec<String>,
 }
 
@@ -97,9 +97,10 @@ impl Topic {
         }
         if !self.suspended.is_empty() {
             let settings = self.suspended.join(" --set ");
+            let cleanup = if settings.contains("compaction") { "cleanup" } else { "retention" };
             remarks.push(format!(
-                "{name}: retention {is} suspended; `tidemark topic alter {name} --set {settings}` \
-                 sets it again"
+                "{name}: {cleanup} {is} suspended; once you have copied what you need, `tidemark topic alter \
+                 {name} --set {settings}` resumes it, which can delete restored records"
             ));
         }
         remarks
