@@ -6,7 +6,12 @@ mod groups;
 mod options;
 mod replacement;
 
-use std::{collections::BTreeMap, ops::ControlFlow, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::ControlFlow,
+    sync::Arc,
+    time::Duration,
+};
 
 use tidemark_controller::{
     CLUSTER_PARTITIONS_MAX, ChangeMirror, ChangedSetting, Image, Topic, TopicConfig,
@@ -25,7 +30,7 @@ use tidemark_mirror_core::{
 };
 use tidemark_node::coordinators::topics::{GROUPS, ensure};
 use tidemark_protocol::{
-    ErrorCode, Failure, PartitionIndex, TopicId,
+    ErrorCode, Failure, PartitionIndex, TopicId, TopicPartition,
     limits::{BATCH_BYTES_MAX, REQUEST_PARTITIONS_MAX},
     messages::{
         ChangeMirrorResponse, MirrorConfig, MirrorTopic, MirrorWaiver, PromotionOptions,
@@ -103,6 +108,8 @@ struct Check<'a> {
     catalog: Catalog,
     /// The adopted topics whose own settings keep more than the source's.
     unkept: BTreeMap<TopicId, Unkept>,
+    /// The adopted partitions whose logs the source continues.
+    continued: BTreeSet<TopicPartition>,
 }
 
 /// Unless it is a dry run or something blocks that, it also starts the mirror.
@@ -120,7 +127,7 @@ pub(crate) async fn check(
     }
     let findings = crate::source::warnings(node, &request.config.source).await;
     let findings = findings.into_iter().map(|text| Kind::Caveat.of_mirror(text)).collect();
-    let (topics, partitions, response, catalog, unkept) = Default::default();
+    let (topics, partitions, response, catalog, unkept, continued) = Default::default();
     let mut check = Check {
         mirrors,
         request,
@@ -132,6 +139,7 @@ pub(crate) async fn check(
         response,
         catalog,
         unkept,
+        continued,
     };
     if let Err(why) = Box::pin(check.inspect()).await {
         check.findings.push(Kind::Unavailable.of_mirror(why));

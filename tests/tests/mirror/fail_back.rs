@@ -3,7 +3,7 @@
 use anyhow::Result;
 use tidemark_tests::{
     cli::Cli,
-    rigs::bucket::{produce, records},
+    rigs::bucket::{done, produce, records},
     wait::eventually,
 };
 

@@ -5,7 +5,6 @@
 //! 1. Every record that this cluster would keep is named if it is below the source's log start, or if the
 //!    source's settings would delete it.
 //! 2. A fail-back never takes the cluster that was promoted last for the one that was left.
-//! 3. A group that has no members at the source is not moved back unless the operator has decided that.
 
 use std::ops::Range;
 
@@ -44,22 +43,6 @@ impl Unkept {
             }
         }
         unkept
-    }
-}
-
-/// A group's position in a partition of both clusters.
-#[derive(Clone, Copy, Debug)]
-pub struct Positions {
-    pub here: Offset,
-    pub at_source: Offset,
-    pub source_end: Offset,
-}
-
-impl Positions {
-    /// Whether the group would read records again with the source's position. One that has read the source's
-    /// whole log, whose last offset may be a barrier, is further here only in records that the source lacks.
-    pub fn moves_back(self) -> bool {
-        self.at_source < self.here.min(self.source_end.saturating_sub(1))
     }
 }
 

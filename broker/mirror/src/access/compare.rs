@@ -9,7 +9,7 @@
 
 use std::collections::BTreeSet;
 
-use tidemark_controller::{AccessPlan, Fences, mirror_facts::covers, names::quote};
+use tidemark_controller::{AccessPlan, Fences, access::ANY, mirror_facts::covers, names::quote};
 use tidemark_mirror_core::verdict::{Finding, Kind};
 use tidemark_protocol::messages::{Operation, Permission, ResourceKind, RestoredWrites, Rule};
 
@@ -108,8 +108,11 @@ pub(super) fn restrictions(
         ))
     });
     let is_reverted = |user: &String| fences.reverted.iter().any(|it| it.user == *user);
+    let stops_named = |rule: &Rule| {
+        named.iter().any(|user| [ANY, user.as_str()].contains(&&*rule.user) && !is_reverted(user))
+    };
     let (stopping, denials): (Vec<_>, Vec<_>) =
-        fences.denials.iter().partition(|it| named.contains(&it.user) && !is_reverted(&it.user));
+        fences.denials.iter().partition(|it| stops_named(it));
     let older = "--restore-writes does not revert these ACLs, because the mirror has not recently copied them";
     let denials = denials.into_iter().map(names::rule);
     [
@@ -186,5 +189,7 @@ mod tests {
         let denied = Fences { denials: vec![write(Permission::Deny, "shop")], ..Fences::default() };
         assert_eq!(judge(&denied, named("shop")), [Kind::DeniedWrites]);
         assert_eq!(judge(&denied, RestoredWrites::Ask), [Kind::Caveat]);
+        let of_all = Fences { denials: vec![write(Permission::Deny, ANY)], ..Fences::default() };
+        assert_eq!(judge(&of_all, named("shop")), [Kind::DeniedWrites]);
     }
 }

@@ -37,7 +37,7 @@ type Partitions = Vec<(TopicPartition, i32, Wanted)>;
 
 impl Check<'_> {
     /// The selected partitions that exist here, in the topics that are chosen.
-    pub(super) fn existing(&self, is_chosen: impl Fn(&Topic) -> bool) -> Partitions {
+    fn existing(&self, is_chosen: impl Fn(&Topic) -> bool) -> Partitions {
         let existing = self.partitions.iter().filter_map(|((name, partition), leader, wanted)| {
             let topic = self.image.topic(name).filter(|it| is_chosen(it))?;
             let id = TopicPartition { topic_id: topic.id, partition: *partition };
@@ -79,7 +79,7 @@ impl Check<'_> {
                 _ => self.continues(id, end, source_leader, wanted.clone(), deadline).await?,
             };
             match verdict {
-                Some(Ok(())) => {}
+                Some(Ok(())) => self.continued.extend([id]),
                 Some(Err(_)) => {
                     self.topics.entry(wanted.topic.clone()).and_modify(|it| it.is_stopped = true);
                     let finding = "the source does not continue the records that it has here, so its \

@@ -1,4 +1,7 @@
 //! Finds the groups that an adoption would move back, because they have stayed in this cluster.
+//!
+//! Invariant: offsets are compared only in a partition whose log the source continues. In another, the same offset is
+//! another record, so advice to move the group there would make it skip records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -7,7 +10,7 @@ use std::{
 };
 
 use tidemark_controller::names::quote;
-use tidemark_mirror_core::{adoption::Positions, kafka::Limit, verdict::Kind};
+use tidemark_mirror_core::verdict::Kind;
 use tidemark_node::coordinators::topics::{GROUPS, partition_of_group};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
@@ -29,20 +32,16 @@ impl Check<'_> {
         queues: &[GroupQueues],
     ) -> Result<(), String> {
         let image = Arc::clone(&self.image);
-        let adopted = self.existing(|topic| image.mirrored(topic.id).is_none());
-        if adopted.is_empty() || image.topic(GROUPS).is_none() {
+        if self.continued.is_empty() || image.topic(GROUPS).is_none() {
             return Ok(());
         }
-        let source_ends = self.client.limits(&adopted, Limit::HighWatermark).await?;
         let mut stayed = BTreeMap::<Arc<str>, BTreeSet<String>>::new();
-        let mut compare = |group: &str, ours: &Offsets, (name, partition): &Key, at_source| {
-            let id = TopicPartition { topic_id: image.topic(name)?.id, partition: *partition };
-            let source_end = *source_ends.get(&id)?.as_ref().ok()?;
-            let positions = Positions { here: *ours.get(&id)?, at_source, source_end };
-            positions
-                .moves_back()
-                .then(|| stayed.entry(name.clone()).or_default().insert(quote(group)))
-        };
+        let mut compare =
+            |group: &str, ours: &Offsets, (name, partition): &Key, at_source: Offset| {
+                let id = TopicPartition { topic_id: image.topic(name)?.id, partition: *partition };
+                let moves_back = self.continued.contains(&id) && at_source < *ours.get(&id)?;
+                moves_back.then(|| stayed.entry(name.clone()).or_default().insert(quote(group)))
+            };
         let unknown = |failure| format!("cannot read the offsets of the groups here: {failure}");
         for (group, theirs) in &offsets.groups {
             if offsets.active.contains(group) {

@@ -39,7 +39,8 @@ impl Check<'_> {
         let mut bounds = BTreeMap::new();
         for topic in replaced.values() {
             self.topics.entry(Arc::clone(&topic.name)).and_modify(|it| it.is_stopped = true);
-            let text = "may have records that the source lacks, so the fail-back has to delete it";
+            let text = "may have records that the source lacks, so the fail-back has to delete it, and its \
+                        groups continue from the source's offsets";
             self.findings.push(Kind::Diverged.of_topic(&topic.name, text));
             let id = |partition| (TopicPartition { topic_id: topic.id, partition }, Offset::MAX);
             bounds.extend((0..topic.partition_count()).map(id));

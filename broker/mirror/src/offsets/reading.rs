@@ -79,7 +79,7 @@ impl<K: Clone> Reading<K> {
 
     pub(crate) fn members_warning(&self) -> Option<Finding> {
         (!self.active.is_empty()).then(|| {
-            let groups = some_of(&self.active);
+            let groups = some_of(self.active.iter().map(|group| quote(group)));
             Kind::Caveat.of_mirror(format!(
                 "group {groups} has members at the source; what they commit after the promotion \
                  is not copied"
@@ -114,7 +114,7 @@ impl<K: Clone> Reading<K> {
             return Err(Unread::TooLong);
         }
         let bytes = offsets.iter().map(|(_, it)| 2 * OFFSET_BYTES + it.metadata.len()).sum();
-        self.active.extend(group.has_members.then(|| quote(&group.name)));
+        self.active.extend(group.has_members.then(|| group.name.clone()));
         self.groups.insert(group.name.clone(), offsets);
         Ok(bytes)
     }

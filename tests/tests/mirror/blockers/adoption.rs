@@ -121,6 +121,39 @@ fn groups_that_are_further_here() -> Result<()> {
 }
 
 #[test]
+fn a_group_that_runs_at_the_source_or_has_read_a_diverged_tail_blocks_nothing() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
+        produce(&old, "prices", 0..5);
+        for line in ["reports orders --to 10", "live prices --to 1"] {
+            done(&old, &format!("group seek {line} --yes"));
+        }
+        move_west(&new, "");
+        produce(&old, "orders", 50..55);
+        for line in ["reports orders --to 15", "live prices --to 4"] {
+            done(&old, &format!("group seek {line} --yes"));
+        }
+        done(&new, "topic create idle");
+        let member = new.command(&["consume", "idle", "--group", "live", "-n", "1"]).spawn()?;
+        eventually("the member", || {
+            Ok(done(&new, "group list -o json").json()["groups"][1]["members"] == 1)
+        })?;
+        done(
+            &old,
+            &format!(
+                "mirror failback west --export-dir {} --no-promote --yes",
+                dir.path().display()
+            ),
+        );
+        produce(&new, "idle", 0..1);
+        assert!(member.wait_with_output()?.status.success());
+        done(&old, "mirror failback west --yes");
+        assert_eq!(next_of(&old, "reports"), records(11..12));
+        Ok(())
+    })
+}
+
+#[test]
 fn the_fence_of_the_first_promotion() -> Result<()> {
     with_orders(|east, west| {
         let (old, new) = (east.cli(), west.cli());

@@ -1,7 +1,7 @@
 //! What an adoption deletes, and the direction of a fail-back.
 
 use tidemark_mirror_core::adoption::{
-    InUse, LastBatch, Positions, Promotions, Unkept, ends_at_promotion, older_records,
+    InUse, LastBatch, Promotions, Unkept, ends_at_promotion, older_records,
 };
 use tidemark_protocol::risk::DataRisk;
 
@@ -20,13 +20,6 @@ fn only_a_limit_of_age_tells_which_records_the_settings_of_the_source_delete() {
     assert_eq!(Unkept::of(&[DataRisk::RetentionMs(5)]), Some(Unkept::OlderThanMs(5)));
     assert_eq!(Unkept::of(&[DataRisk::RetentionMs(5), DataRisk::Compaction]), Some(Unkept::Any));
     assert_eq!(Unkept::of(&[DataRisk::RetentionBytes(5)]), Some(Unkept::Any));
-}
-
-#[test]
-fn a_group_moves_back_only_over_records_that_the_source_has() {
-    let moves_back = |here, at_source| Positions { here, at_source, source_end: 11 }.moves_back();
-    assert!(moves_back(5, 4) && moves_back(20, 9));
-    assert!(!moves_back(4, 4) && !moves_back(4, 5) && !moves_back(20, 10));
 }
 
 #[test]

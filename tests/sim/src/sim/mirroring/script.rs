@@ -342,6 +342,8 @@ fn fail_back(pair: &mut Pair) -> Result<(), RunError> {
     pair.ledger = None;
     let moved = end_of_first(pair, Side::West)?;
     pair.retry(("L10", "a commit"), |pair| commit(pair, Side::West, GROUP, moved))?;
+    // The adoption would move this group back, and is blocked until it is as far at the source.
+    pair.retry(("L10", "a commit"), |pair| commit(pair, Side::West, LOCAL_GROUP, 1))?;
     start(pair, Side::East, &[PLAIN, LEDGER])?;
     promote(pair, Side::East, &[], false)?;
     pair.core.figures.happened("fail-backs");
