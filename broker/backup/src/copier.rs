@@ -345,6 +345,10 @@ impl Step<'_> {
         if self.config.is_copied && self.view().high_watermark() < self.view().remote.import_end() {
             return self.import().await;
         }
+        // A directory can be unmounted between two periodic checks, and asking it costs little.
+        if node.config.bucket_url.as_ref().is_some_and(|url| url.directory().is_some()) {
+            handle.suspend_if_replaced(&node.cluster_id).await?;
+        }
         if !handle.state().is_writable {
             self.copier.awaits_check = true;
             return Ok(());

@@ -176,7 +176,7 @@ pub(super) async fn restore_deleted(
             report_refusal(restore, outcome, || {
                 format!(
                     "topic {} lacks version {version} of {}, with schema id {id}, which was deleted and cannot be \
-                     imported; register that schema again",
+                     imported; register that schema again, under any subject",
                     quote(name),
                     quote(&subject)
                 )

@@ -265,7 +265,7 @@ pub async fn take_part(
         node.shards[shard].ask(|reply| Command::Barrier { reply }).await?;
     }
     if views.iter().any(|view| view.reader.log_end_offset() > 0) {
-        // A store that does not respond fails the upload itself.
+        // The bucket may seem to have them, after an upload to another store. One that does not respond fails the upload.
         drop(handle.suspend_if_replaced(&node.cluster_id).await);
         require_writable(handle).map_err(|why| Failure::new(ErrorCode::NotReady, why))?;
     }

@@ -33,9 +33,9 @@ const RETRY_PAUSES: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs
 const STEP_PARTITIONS: u32 = 512;
 const CLUSTER_TAKEN_HINT: &str =
     "stop the applications that create it and delete it, or use `tidemark topic restore --as`";
-const TOPIC_TAKEN_HINT: &str = "choose another name with --as; for a deleted topic whose name was \
-                                used again, give the id that `tidemark bucket list` shows in place \
-                                of its name";
+const TOPIC_TAKEN_HINT: &str = "for a deleted topic whose name was used again, give the id that \
+                                `tidemark bucket list` shows in place of its name; if the name is taken, \
+                                choose another with --as";
 
 /// Restore all topics, schemas, groups, ACLs and quotas from the backup of another cluster
 ///
