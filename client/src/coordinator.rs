@@ -139,7 +139,10 @@ impl Coordinator {
                 if error.is_indeterminate() {
                     settled = PriorAttempts::InDoubt;
                 }
-                let may_repeat = retry != Retry::UnlessDone || !error.is_indeterminate();
+                // The request has the epoch, so it would be refused again.
+                let is_stale = error.code() == Some(ErrorCode::StaleMemberEpoch);
+                let may_repeat =
+                    !is_stale && (retry != Retry::UnlessDone || !error.is_indeterminate());
                 let error = retry.failure(earlier, error);
                 let pause = backoff.after_failure();
                 if !error.is_retriable() || !may_repeat || Instant::now() + pause >= deadline {

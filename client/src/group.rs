@@ -257,11 +257,18 @@ impl GroupConsumer {
     ///
     /// This turns `auto_commit` off for good, because it would commit the input of an aborted transaction.
     pub fn member(&self) -> GroupMember {
+        self.member_source()()
+    }
+
+    /// Tells the current epoch at each call. A member that has lost its partitions gets no new one before the next poll.
+    pub(crate) fn member_source(&self) -> impl Fn() -> GroupMember + use<> {
         self.is_transactional.store(true, Ordering::Relaxed);
-        GroupMember {
-            member: self.id.to_string(),
-            epoch: self.membership.borrow().epoch,
-            instance: self.config.instance.clone(),
+        let (id, membership, config) =
+            (self.id.clone(), self.membership.clone(), self.config.clone());
+        move || GroupMember {
+            member: id.to_string(),
+            epoch: membership.borrow().epoch,
+            instance: config.instance.clone(),
         }
     }
 

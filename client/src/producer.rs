@@ -293,3 +293,16 @@ pub struct TrySendError {
     /// [`ProduceError::WouldBlock`] if [`Producer::send`] may accept the record.
     pub error: ProduceError,
 }
+
+impl ProduceError {
+    /// Whether the record itself is at fault, so that it is never accepted and the others may be.
+    pub(crate) fn is_fault_of_record(&self) -> bool {
+        match self {
+            Self::RecordTooLarge { .. } | Self::InvalidBatch { .. } => true,
+            Self::Request { source, maybe_written, .. } => {
+                !maybe_written && sender::is_fault_of_one(source)
+            }
+            _ => false,
+        }
+    }
+}

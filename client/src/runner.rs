@@ -13,6 +13,7 @@ mod committer;
 mod error;
 mod handler;
 mod lane;
+mod outputs;
 mod session;
 
 use std::{pin::pin, sync::Arc, time::Duration};
@@ -22,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::error::RunError;
 use self::{
     committer::Committer,
-    handler::{Handler, Policy},
+    handler::{Handler, Policy, Refused},
     session::Session,
 };
 use crate::{
@@ -106,7 +107,7 @@ impl<F: Format> Group<F> {
         stop: impl Future,
         handler: impl AsyncFn(Record<F::Value>) -> Result<(), BoxError>,
     ) -> Result<(), RunError> {
-        self.drive(stop, handler, |(), _| {}, Guarantee::AtLeastOnce).await
+        self.drive(stop, handler, |()| Vec::new(), Guarantee::AtLeastOnce).await
     }
 
     /// Like [`Self::run`], but writes the records that `handler` returns, each exactly once: they are committed in one
@@ -119,21 +120,28 @@ impl<F: Format> Group<F> {
         stop: impl Future,
         handler: impl AsyncFn(Record<F::Value>) -> Result<Outputs, BoxError>,
     ) -> Result<(), RunError> {
-        self.drive(stop, handler, |outputs, all| all.extend(outputs), Guarantee::ExactlyOnce).await
+        self.drive(stop, handler, Vec::from_iter, Guarantee::ExactlyOnce).await
     }
 
     async fn drive<T>(
         self,
         stop: impl Future,
         call: impl AsyncFn(Record<F::Value>) -> Result<T, BoxError>,
-        collect: fn(T, &mut Vec<ProducerRecord>),
+        collect: fn(T) -> Vec<ProducerRecord>,
         guarantee: Guarantee,
     ) -> Result<(), RunError> {
         let Self { topic, config, attempts, on_failure } = self;
         let policy = Policy { attempts, timeout: config.max_poll_interval, on_failure };
         let metrics = HandlerMetrics::of(&config.group);
-        let handler =
-            Handler { topic, group: config.group.clone(), call, collect, policy, metrics };
+        let handler = Handler {
+            topic,
+            group: config.group.clone(),
+            call,
+            collect,
+            policy,
+            metrics,
+            refused: Refused::default(),
+        };
         let stopping = CancellationToken::new();
         let mut running = Box::pin(run_sessions(&handler, &config, guarantee, &stopping));
         tokio::select! {

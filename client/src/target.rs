@@ -272,9 +272,14 @@ pub(crate) async fn connect_from(
     let target = Target::open(resolve(&Flags::default(), environment, None)?)?;
     let deadline = Instant::now() + config.request_timeout;
     let (mut backoff, mut has_warned) = (Backoff::new(config.retry_schedule()), false);
+    let has_user = target.login.is_some() || target.choice.identity.is_some();
+    let may_pass = |error: &TargetError| {
+        error.is_retriable()
+            && (has_user || error.code() != Some(tidemark_protocol::ErrorCode::NotAuthenticated))
+    };
     loop {
         match target.connect(config.clone()).await {
-            Err(error) if error.is_retriable() && Instant::now() < deadline => {
+            Err(error) if may_pass(&error) && Instant::now() < deadline => {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%error, "waiting for the cluster");
                 }

@@ -57,16 +57,24 @@ impl GroupConsumer {
     ) -> Result<(), GroupError> {
         let mut wanted = BTreeMap::new();
         for (topic, partition, offset, metadata) in offsets {
-            let topic = topic.as_ref();
-            let is_it = |(id, owned): &(&TopicPartition, &OwnedPartition)| {
-                id.partition == partition && &*owned.topic == topic
-            };
-            let Some((id, _)) = self.owned.iter().find(is_it) else {
-                return Err(GroupError::NotAssigned { topic: topic.into(), partition });
-            };
-            wanted.insert(*id, to_commit(*id, offset, metadata));
+            let offset = self.offset_of_owned(topic.as_ref(), partition, offset)?;
+            wanted.insert(offset.partition, OffsetToCommit { metadata, ..offset });
         }
         self.send_commit(wanted).await
+    }
+
+    /// It has the id of the topic that this member reads, even if another topic has taken the name since.
+    pub(crate) fn offset_of_owned(
+        &self,
+        topic: &str,
+        partition: PartitionIndex,
+        offset: Offset,
+    ) -> Result<OffsetToCommit, GroupError> {
+        let mut owned = self.owned.iter();
+        let found = owned.find(|(id, owned)| id.partition == partition && &*owned.topic == topic);
+        let (id, _) =
+            found.ok_or_else(|| GroupError::NotAssigned { topic: topic.into(), partition })?;
+        Ok(to_commit(*id, offset, String::new()))
     }
 
     /// Whether polls, rebalances and `close` commit.

@@ -453,7 +453,7 @@ fn is_about_numbers(error: &RequestError) -> bool {
     matches!(error.code(), Some(ErrorCode::OutOfOrderSequence | ErrorCode::InvalidProducerEpoch))
 }
 
-fn is_fault_of_one(error: &RequestError) -> bool {
+pub(super) fn is_fault_of_one(error: &RequestError) -> bool {
     matches!(
         error.code(),
         Some(ErrorCode::BatchTooLarge | ErrorCode::InvalidBatch | ErrorCode::InvalidTimestamp)

@@ -2,14 +2,17 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::future::try_join_all;
 use tidemark_protocol::{Offset, PartitionIndex};
 use tokio::time::Instant;
 
-use super::{Guarantee, RunError};
+use super::{
+    Guarantee, RunError,
+    handler::Refused,
+    outputs::{Input, Output},
+};
 use crate::{
-    Client, ConsumeError, GroupConfig, GroupConsumer, GroupError, Producer, ProducerRecord,
-    TransactionalConfig, TransactionalProducer, telemetry,
+    Client, ConsumeError, GroupConfig, GroupConsumer, GroupError, ProduceError, Producer,
+    TransactionError, TransactionalConfig, TransactionalProducer, telemetry,
 };
 
 const TRANSACTION_INTERVAL: Duration = Duration::from_millis(100);
@@ -23,7 +26,7 @@ pub(super) type Offsets = BTreeMap<Partition, Offset>;
 /// What the handlers had finished at one moment.
 #[derive(Debug, Default)]
 pub(super) struct Finished {
-    pub(super) outputs: Vec<ProducerRecord>,
+    pub(super) outputs: Vec<Output>,
     /// For each partition of the member, the offset after the records that these and all earlier outputs are of.
     pub(super) offsets: Offsets,
 }
@@ -84,14 +87,18 @@ impl Committer {
         consumer: &mut GroupConsumer,
         Finished { outputs, offsets }: Finished,
         confirmation: Confirmation,
+        refused: &Refused,
     ) -> Result<(), RunError> {
         match self {
             Self::Offsets(producer) => {
                 let mut deliveries = Vec::new();
-                for letter in outputs {
-                    deliveries.push(producer.send(letter).await?);
+                for Output { record, input, .. } in outputs {
+                    deliveries.push((input, producer.send(record).await));
                 }
-                try_join_all(deliveries).await?;
+                for (input, delivery) in deliveries {
+                    let delivered = async { delivery?.await }.await;
+                    delivered.map_err(|source| undelivered_letter(input, source))?;
+                }
                 if confirmation == Confirmation::Background {
                     consumer
                         .commit_below(|topic, index| offsets.get(&(topic.clone(), index)).copied());
@@ -106,28 +113,33 @@ impl Committer {
                 let changed =
                     offsets.iter().filter(|(id, offset)| committed.get(*id) != Some(*offset));
                 let changed: Vec<_> = changed
-                    .map(|((topic, index), offset)| (topic.clone(), *index, *offset))
-                    .collect();
+                    .map(|((topic, index), offset)| {
+                        consumer.offset_of_owned(topic, *index, *offset)
+                    })
+                    .collect::<Result<_, _>>()?;
                 if changed.is_empty() && outputs.is_empty() {
                     return Ok(());
                 }
                 let began = Instant::now();
                 let transaction = async {
                     producer.begin()?;
-                    for output in outputs {
-                        drop(producer.send(output).await?);
-                    }
-                    producer.send_offsets(group, Some(consumer.member()), changed).await?;
-                    producer.commit().await
+                    write(producer, outputs, refused).await?;
+                    producer.send_offsets_of(group, consumer.member_source(), changed).await?;
+                    Ok(producer.commit().await?)
                 };
                 let outcome = transaction.await;
                 telemetry::committed(group, began.elapsed(), outcome.is_ok());
                 match outcome {
-                    Ok(()) => *committed = offsets,
+                    Ok(()) => {
+                        refused.retain(|it| {
+                            offsets.get(&it.partition).is_none_or(|next| it.offset >= *next)
+                        });
+                        *committed = offsets;
+                    }
                     // If this fails too, the next producer or the timeout ends the transaction.
                     Err(_) => drop(producer.abort().await),
                 }
-                Ok(outcome?)
+                outcome
             }
         }
     }
@@ -138,4 +150,50 @@ impl Committer {
             committed.retain(|id, _| !partitions.contains(id));
         }
     }
+}
+
+fn undelivered_letter(
+    Input { partition: (topic, partition), offset }: Input,
+    source: ProduceError,
+) -> RunError {
+    RunError::DeadLetter { topic, partition, offset, source }
+}
+
+/// Writes the outputs of a transaction, and notes the inputs of those that are never accepted.
+async fn write(
+    producer: &mut TransactionalProducer,
+    outputs: Vec<Output>,
+    refused: &Refused,
+) -> Result<(), RunError> {
+    let mut deliveries = Vec::with_capacity(outputs.len());
+    for Output { record, input, is_dead_letter } in outputs {
+        match producer.send(record).await {
+            Ok(delivery) => deliveries.push((input, is_dead_letter, Ok(delivery))),
+            Err(TransactionError::Produce(error)) => {
+                deliveries.push((input, is_dead_letter, Err(error)));
+                break;
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let mut outcome = Ok(());
+    for (input, is_dead_letter, delivery) in deliveries {
+        let was_sent = delivery.is_ok();
+        match async { delivery?.await }.await {
+            Err(error) if error.is_fault_of_record() && is_dead_letter => {
+                return Err(undelivered_letter(input, error));
+            }
+            Err(error) if error.is_fault_of_record() => {
+                refused.add(input, error.clone());
+                outcome = Err(RunError::Output(error));
+            }
+            Err(error) if !was_sent => {
+                return outcome.and(Err(TransactionError::Produce(error).into()));
+            }
+            // The commit reports it, and knows what it means for the transaction.
+            Err(_) => return outcome,
+            Ok(_) => {}
+        }
+    }
+    outcome
 }

@@ -23,9 +23,18 @@ pub enum RunError {
     /// Reading or committing has failed.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// A dead letter was not delivered.
-    #[error("cannot write a dead letter: {0}")]
-    DeadLetter(#[from] ProduceError),
+    /// The dead letter of this record was not delivered.
+    #[error(
+        "cannot write the dead letter of {topic}/{partition} at offset {offset}: {source}; fix the cause, or skip \
+         the record with `tidemark group seek`"
+    )]
+    DeadLetter { topic: Arc<str>, partition: PartitionIndex, offset: Offset, source: ProduceError },
+    /// An output is never accepted. Unless the run is stopping, it goes on, and treats the input as failed.
+    #[error("an output was refused: {0}")]
+    Output(ProduceError),
+    /// The cluster has not confirmed the last commit in time.
+    #[error("stopped before the last commit was confirmed, so the next run may repeat records")]
+    Unconfirmed,
     /// The outputs of a transform were not committed, or it is unknown whether they were.
     #[error(transparent)]
     Transaction(#[from] TransactionError),
@@ -35,10 +44,10 @@ impl RunError {
     /// The broker's error code, if the broker answered with one.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
-            Self::Record { .. } => None,
+            Self::Record { .. } | Self::Unconfirmed => None,
             Self::Registry(error) => error.code(),
             Self::Group(error) => error.code(),
-            Self::DeadLetter(error) => error.code(),
+            Self::DeadLetter { source, .. } | Self::Output(source) => source.code(),
             Self::Transaction(error) => error.code(),
         }
     }
@@ -54,7 +63,8 @@ impl RunError {
             _ if is_removed_member => true,
             Self::Registry(error) => error.is_retriable(),
             Self::Group(error) => error.is_retriable(),
-            Self::DeadLetter(error) => error.is_retriable(),
+            Self::Output(_) | Self::Unconfirmed => true,
+            Self::DeadLetter { source, .. } => source.is_retriable(),
             Self::Transaction(error) => error.is_retriable() || error.is_indeterminate(),
         }
     }

@@ -1,16 +1,23 @@
 //! Processes one record: decodes it, calls the program, retries, and gives up as the program has chosen.
 
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
 
 use tidemark_protocol::backoff::Schedule;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
-use super::{OnFailure, RunError};
+use super::{
+    OnFailure, RunError,
+    outputs::{Input, Output},
+};
 use crate::{
-    BoxError, ConsumedRecord, Format, FormatError, ProducerRecord, Record, Topic, tasks::Backoff,
-    telemetry::HandlerMetrics,
+    BoxError, ConsumedRecord, Format, FormatError, ProduceError, ProducerRecord, Record, Topic,
+    tasks::Backoff, telemetry::HandlerMetrics,
 };
 
 const PAUSES: Schedule = Schedule::doubling(Duration::from_millis(100), Duration::from_secs(5));
@@ -29,10 +36,35 @@ pub(super) struct Handler<F, Call, T> {
     pub(super) topic: Topic<F>,
     pub(super) group: String,
     pub(super) call: Call,
-    /// Adds the outputs in a `T` to a list.
-    pub(super) collect: fn(T, &mut Vec<ProducerRecord>),
+    /// The outputs in a `T`.
+    pub(super) collect: fn(T) -> Vec<ProducerRecord>,
     pub(super) policy: Policy,
     pub(super) metrics: HandlerMetrics,
+    pub(super) refused: Refused,
+}
+
+/// The records with an output that a broker has refused. The next session gives them up.
+#[derive(Debug, Default)]
+pub(super) struct Refused(Mutex<BTreeMap<Input, ProduceError>>);
+
+impl Refused {
+    pub(super) fn add(&self, input: Input, error: ProduceError) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(input, error);
+    }
+
+    fn find(&self, record: &ConsumedRecord) -> Option<ProduceError> {
+        let refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if refused.is_empty() { None } else { refused.get(&input_of(record)).cloned() }
+    }
+
+    /// Forgets the records that are committed.
+    pub(super) fn retain(&self, is_pending: impl Fn(&Input) -> bool) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).retain(|input, _| is_pending(input));
+    }
+}
+
+fn input_of(record: &ConsumedRecord) -> Input {
+    Input { partition: (record.topic.clone(), record.partition), offset: record.offset }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,20 +80,32 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
     pub(super) async fn process(
         &self,
         record: &ConsumedRecord,
-        outputs: &mut Vec<ProducerRecord>,
+        outputs: &mut Vec<Output>,
         stop: &CancellationToken,
     ) -> Result<Processed, RunError> {
         let &ConsumedRecord { ref topic, partition, offset, .. } = record;
         let span =
             tracing::info_span!("record", group = self.group, topic = &**topic, partition, offset);
+        if let Some(refusal) = self.refused.find(record) {
+            let error = format!("its output was refused: {refusal}").into();
+            return span.in_scope(|| self.give_up(record, error, outputs));
+        }
         let (mut failures, mut backoff) = (0, Backoff::new(PAUSES));
         loop {
             let outcome = match self.topic.decode(record).await {
-                Ok(decoded) => self.attempt(decoded, outputs).instrument(span.clone()).await,
+                Ok(decoded) => self.attempt(decoded).instrument(span.clone()).await,
                 Err(FormatError::Registry(error)) => return Err(RunError::Registry(error)),
                 Err(invalid) => Err(format!("cannot decode it: {invalid}").into()),
             };
-            let Err(error) = outcome else { return Ok(Processed::Finished) };
+            let error = match outcome {
+                Ok(records) => {
+                    let output =
+                        |it| Output { record: it, input: input_of(record), is_dead_letter: false };
+                    outputs.extend(records.into_iter().map(output));
+                    return Ok(Processed::Finished);
+                }
+                Err(error) => error,
+            };
             // The registry's failure to encode an output is no more the record's fault than one to decode.
             let error = match error.downcast::<FormatError>().map(|error| *error) {
                 Ok(FormatError::Registry(error)) => return Err(RunError::Registry(error)),
@@ -80,49 +124,49 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
         }
     }
 
-    async fn attempt(
-        &self,
-        record: Record<F::Value>,
-        outputs: &mut Vec<ProducerRecord>,
-    ) -> Result<(), BoxError> {
+    async fn attempt(&self, record: Record<F::Value>) -> Result<Vec<ProducerRecord>, BoxError> {
         let (began, limit) = (Instant::now(), self.policy.timeout);
         let outcome = timeout_at(began + limit, (self.call)(record)).await;
         self.metrics.seconds.record(began.elapsed());
         let returned = outcome
             .map_err(|_| format!("the handler took longer than max_poll_interval ({limit:?})"))??;
-        (self.collect)(returned, outputs);
-        Ok(())
+        Ok((self.collect)(returned))
     }
 
     fn give_up(
         &self,
         record: &ConsumedRecord,
         error: BoxError,
-        outputs: &mut Vec<ProducerRecord>,
+        outputs: &mut Vec<Output>,
     ) -> Result<Processed, RunError> {
         let ConsumedRecord { topic, partition, offset, key, value, headers, .. } = record.clone();
         match &self.policy.on_failure {
             OnFailure::Stop => {
                 return Err(RunError::Record { topic, partition, offset, source: error });
             }
-            OnFailure::Skip => {}
+            OnFailure::Skip => {
+                tracing::error!(%error, "the record has failed for good, and is skipped");
+            }
             OnFailure::DeadLetter(target) => {
                 let mut reason = error.to_string();
                 reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
                 let letter =
                     ProducerRecord { key, value, headers, ..ProducerRecord::to(target.clone()) };
-                outputs.push(
-                    letter
-                        .header("__dlq.errors.topic", topic.to_string())
-                        .header("__dlq.errors.partition", partition.to_string())
-                        .header("__dlq.errors.offset", offset.to_string())
-                        .header("__dlq.errors.group", self.group.clone())
-                        .header("__dlq.errors.message", reason),
-                );
+                tracing::error!(%error, "the record has failed for good, and is sent to {target}");
+                let letter = letter
+                    .header("__dlq.errors.topic", topic.to_string())
+                    .header("__dlq.errors.partition", partition.to_string())
+                    .header("__dlq.errors.offset", offset.to_string())
+                    .header("__dlq.errors.group", self.group.clone())
+                    .header("__dlq.errors.message", reason);
+                outputs.push(Output {
+                    record: letter,
+                    input: input_of(record),
+                    is_dead_letter: true,
+                });
             }
         }
         self.metrics.skipped.increment(1);
-        tracing::error!(%error, "the record has failed for good, and is skipped");
         Ok(Processed::Finished)
     }
 }

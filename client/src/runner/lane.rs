@@ -13,8 +13,9 @@ use tokio_util::sync::CancellationToken;
 use super::{
     RunError,
     handler::{Handler, Processed},
+    outputs::{Budget, Output},
 };
-use crate::{BoxError, ConsumedRecord, Format, ProducerRecord, Record};
+use crate::{BoxError, ConsumedRecord, Format, Record};
 
 /// A handler that never awaits lets the other partitions and the commits run after this long.
 const TURN: Duration = Duration::from_millis(10);
@@ -37,7 +38,7 @@ struct State {
     current: Option<Offset>,
     waiting_bytes: usize,
     /// Those of finished records, until a commit takes them.
-    outputs: Vec<ProducerRecord>,
+    outputs: Vec<Output>,
 }
 
 impl Lane {
@@ -62,8 +63,10 @@ impl Lane {
     }
 
     /// The outputs of the records below [`Self::first_unfinished`], as long as the lane's future is not polled in between.
-    pub(super) fn take_outputs(&self) -> Vec<ProducerRecord> {
-        std::mem::take(&mut self.state().outputs)
+    pub(super) fn take_outputs(&self, budget: &Budget) -> Vec<Output> {
+        let outputs = std::mem::take(&mut self.state().outputs);
+        budget.refund(outputs.iter().map(Output::bytes).sum());
+        outputs
     }
 
     /// Processes records until the lane is stopped or one has failed for good. Notifies `drained` when none is left.
@@ -71,10 +74,16 @@ impl Lane {
         self: Arc<Self>,
         handler: &Handler<F, impl AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T>,
         drained: &Notify,
+        budget: &Budget,
     ) -> Result<(), RunError> {
         let _ended = self.ended.drop_guard_ref();
         let (mut outputs, mut turn_began) = (Vec::new(), Instant::now());
         while !self.stop.is_cancelled() {
+            if budget.is_spent() {
+                drained.notify_one();
+                self.stop.run_until_cancelled(budget.renewed()).await;
+                continue;
+            }
             let Some(record) = self.take() else {
                 drained.notify_one();
                 self.stop.run_until_cancelled(self.arrived.notified()).await;
@@ -82,6 +91,7 @@ impl Lane {
                 continue;
             };
             if handler.process(&record, &mut outputs, &self.stop).await? == Processed::Finished {
+                budget.charge(outputs.iter().map(Output::bytes).sum());
                 self.finish(&mut outputs);
             }
             if turn_began.elapsed() >= TURN {
@@ -101,7 +111,7 @@ impl Lane {
         Some(record)
     }
 
-    fn finish(&self, outputs: &mut Vec<ProducerRecord>) {
+    fn finish(&self, outputs: &mut Vec<Output>) {
         let mut state = self.state();
         state.current = None;
         state.outputs.append(outputs);

@@ -7,15 +7,16 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::{
     sync::{Notify, mpsc},
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
 use super::{
     OnFailure, RunError,
     committer::{Committer, Confirmation, Finished, Partition},
-    handler::Handler,
+    handler::{Handler, Refused},
     lane::Lane,
+    outputs::{Budget, Output},
 };
 use crate::{
     BoxError, Client, ConsumeError, ConsumedRecord, Format, GroupConfig, GroupConsumer, GroupError,
@@ -24,6 +25,8 @@ use crate::{
 
 /// The longest wait for records, and for a full lane before its partition is paused.
 const TICK: Duration = Duration::from_millis(100);
+/// How long a stop waits for the cluster once all handlers have returned. Kubernetes kills a process after 30 s.
+const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) struct Session {
     consumer: GroupConsumer,
@@ -45,6 +48,8 @@ struct OpenLane {
 struct Link<'a> {
     new_lanes: mpsc::UnboundedSender<Arc<Lane>>,
     drained: &'a Notify,
+    budget: &'a Budget,
+    refused: &'a Refused,
     /// The program has asked to stop, or a lane has failed.
     ending: &'a CancellationToken,
     skips_gaps: bool,
@@ -78,22 +83,33 @@ impl Session {
     ) -> Result<(), RunError> {
         let (drained, ending) = (&Notify::new(), &stopping.child_token());
         let (new_lanes, mut arrivals) = mpsc::unbounded_channel::<Arc<Lane>>();
+        let (budget, overdue) = (&Budget::new(), &CancellationToken::new());
         let handling = async {
-            let (mut running, mut outcome) = (FuturesUnordered::new(), Ok(()));
+            let (mut running, mut outcome, mut is_served) = (FuturesUnordered::new(), Ok(()), true);
             loop {
+                let stop_timeout = async {
+                    stopping.cancelled().await;
+                    sleep(STOP_TIMEOUT).await;
+                };
                 tokio::select! {
-                    Some(lane) = arrivals.recv() => running.push(lane.run(handler, drained)),
+                    lane = arrivals.recv(), if is_served => {
+                        is_served = lane.is_some();
+                        running.extend(lane.map(|lane| lane.run(handler, drained, budget)));
+                    }
                     Some(ended) = running.next() => {
                         outcome = outcome.and(ended).inspect_err(|_| ending.cancel());
                     }
+                    () = stop_timeout, if is_served && running.is_empty() => overdue.cancel(),
                     else => return outcome,
                 }
             }
         };
         let skips_gaps = handler.policy.on_failure != OnFailure::Stop;
-        let link = Link { new_lanes, drained, ending, skips_gaps };
-        let (handled, served) = tokio::join!(handling, self.serve(link));
-        handled.and(served)
+        let link =
+            Link { new_lanes, drained, budget, refused: &handler.refused, ending, skips_gaps };
+        let (handled, served) =
+            tokio::join!(handling, overdue.run_until_cancelled(self.serve(link)));
+        handled.and(served.unwrap_or(Err(RunError::Unconfirmed)))
     }
 
     async fn serve(mut self, link: Link<'_>) -> Result<(), RunError> {
@@ -103,7 +119,7 @@ impl Session {
         let committed = match outcome {
             // A commit that has failed may have taken outputs with it.
             Err(End::Commit(_)) => Ok(()),
-            _ => self.commit(Confirmation::Awaited).await,
+            _ => self.commit(Confirmation::Awaited, &link).await,
         };
         let closed = self.consumer.close().await.map_err(RunError::from);
         outcome.map_err(End::into_error).and(committed).and(closed)
@@ -112,26 +128,31 @@ impl Session {
     async fn consume(&mut self, link: &Link<'_>) -> Result<(), End> {
         let mut committed_at = Instant::now();
         while !link.ending.is_cancelled() {
-            self.regulate(link.drained).await?;
-            let polled = self.consumer.poll(TICK).await;
+            self.regulate(link).await?;
+            let wait = if link.budget.is_spent() { Duration::ZERO } else { TICK };
+            let polled = self.consumer.poll(wait).await;
             while let Ok(lost) = self.lost.try_recv() {
                 self.halt(&lost).await;
-                self.close_lanes(&lost);
+                self.close_lanes(&lost, link.budget);
             }
             match polled {
                 Ok(records) => self.distribute(records, link),
                 Err(gap @ GroupError::Consume(ConsumeError::Gap { .. })) if !link.skips_gaps => {
                     return Err(gap.into());
                 }
+                // The next session ends the run, unless the topic is back.
+                Err(missing @ GroupError::MissingTopic { .. }) => return Err(missing.into()),
                 Err(error) if error.is_retriable() => tracing::warn!(%error, "the group goes on"),
                 Err(error) => return Err(error.into()),
             }
             let revoked = self.consumer.revoking();
             if !revoked.is_empty() {
-                self.hand_over(&revoked).await?;
-            } else if self.commit_interval.is_some_and(|it| committed_at.elapsed() >= it) {
+                self.hand_over(&revoked, link).await?;
+            } else if link.budget.is_spent()
+                || self.commit_interval.is_some_and(|it| committed_at.elapsed() >= it)
+            {
                 committed_at = Instant::now();
-                self.commit(Confirmation::Background).await.map_err(End::Commit)?;
+                self.commit(Confirmation::Background, link).await.map_err(End::Commit)?;
             }
         }
         Ok(())
@@ -153,12 +174,12 @@ impl Session {
     }
 
     /// Bounds the memory. A pause discards what was read ahead, so a full lane first gets some time to drain.
-    async fn regulate(&mut self, drained: &Notify) -> Result<(), GroupError> {
+    async fn regulate(&mut self, link: &Link<'_>) -> Result<(), GroupError> {
         let is_full =
             |open: &OpenLane| !open.is_paused && open.lane.waiting_bytes() > self.lane_bytes;
         let draining = async {
-            while self.lanes.values().any(is_full) {
-                drained.notified().await;
+            while !link.budget.is_spent() && self.lanes.values().any(is_full) {
+                link.drained.notified().await;
             }
         };
         timeout(TICK, draining).await.ok();
@@ -175,9 +196,9 @@ impl Session {
     }
 
     /// Lets the next poll give up these partitions, after their last commit.
-    async fn hand_over(&mut self, revoked: &[Partition]) -> Result<(), End> {
+    async fn hand_over(&mut self, revoked: &[Partition], link: &Link<'_>) -> Result<(), End> {
         self.halt(revoked).await;
-        self.commit(Confirmation::Awaited).await.map_err(End::Commit)?;
+        self.commit(Confirmation::Awaited, link).await.map_err(End::Commit)?;
         // The group may yet take the revocation back.
         for partition @ (topic, index) in revoked {
             let unfinished = self.lanes.get(partition).and_then(|it| it.lane.first_unfinished());
@@ -186,7 +207,7 @@ impl Session {
             }
             self.consumer.resume(topic, *index)?;
         }
-        self.close_lanes(revoked);
+        self.close_lanes(revoked, link.budget);
         self.consumer.release(revoked);
         Ok(())
     }
@@ -200,22 +221,34 @@ impl Session {
         }
     }
 
-    fn close_lanes(&mut self, partitions: &[Partition]) {
-        self.lanes.retain(|partition, _| !partitions.contains(partition));
+    fn close_lanes(&mut self, partitions: &[Partition], budget: &Budget) {
+        for open in partitions.iter().filter_map(|partition| self.lanes.remove(partition)) {
+            open.lane.take_outputs(budget);
+        }
         self.committer.forget(partitions);
     }
 
-    async fn commit(&mut self, confirmation: Confirmation) -> Result<(), RunError> {
+    async fn commit(
+        &mut self,
+        confirmation: Confirmation,
+        link: &Link<'_>,
+    ) -> Result<(), RunError> {
         let mut finished = Finished::default();
         for partition in self.consumer.assignment() {
             let lane = self.lanes.get(&partition).map(|open| &open.lane);
-            finished.outputs.extend(lane.into_iter().flat_map(|lane| lane.take_outputs()));
+            finished
+                .outputs
+                .extend(lane.into_iter().flat_map(|lane| lane.take_outputs(link.budget)));
             // The position is also past markers and aborted records.
             let position = self.consumer.position(&partition.0, partition.1);
             let offset = lane.and_then(|lane| lane.first_unfinished()).or(position);
             finished.offsets.extend(offset.map(|offset| (partition, offset)));
         }
-        Box::pin(self.committer.commit(&mut self.consumer, finished, confirmation)).await
+        let (began, bytes) = (Instant::now(), finished.outputs.iter().map(Output::bytes).sum());
+        Box::pin(self.committer.commit(&mut self.consumer, finished, confirmation, link.refused))
+            .await?;
+        link.budget.observe(bytes, began.elapsed());
+        Ok(())
     }
 }
 

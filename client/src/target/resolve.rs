@@ -92,6 +92,10 @@ pub fn resolve(
     let choice = resolve_cluster(flags, environment, profile);
     let is_of_environment =
         matches!(choice.addresses.source, Source::Variable(_) | Source::Default);
+    if environment.identity.cert_key.is_some() && environment.identity.cert.is_none() {
+        let message = format!("{CERT_KEY} is set without {CERT}");
+        return Err(TargetError::usage(message).with_hint("set both, or neither"));
+    }
     let mut users = flags.identity.given(Source::Flag("--cert"), Source::Flag("--token-file"));
     if users.is_empty() && is_of_environment {
         users = environment.identity.given(Source::Variable(CERT), Source::Variable(TOKEN_FILE));

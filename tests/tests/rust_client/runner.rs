@@ -9,7 +9,9 @@ use std::{
     time::Duration,
 };
 
-use tidemark_client::{ConsumeError, GroupError, OnFailure, Position, ProducerRecord, RunError};
+use tidemark_client::{
+    ConsumeError, GroupError, OnFailure, Position, ProducerRecord, Record, RunError,
+};
 use tokio::sync::{Notify, Semaphore};
 
 use super::{Outcome, committed, create, fill, read, single, until};
@@ -64,7 +66,7 @@ async fn a_failed_record_is_skipped_or_becomes_a_dead_letter_on_request() -> Out
     assert!(letter.headers.iter().any(|it| it.value.as_deref() == Some(b"one is odd")));
 
     let lost = run("losing", dead_letter("missing")).await;
-    assert!(matches!(lost, Err(RunError::DeadLetter(_))), "{lost:?}");
+    assert!(matches!(lost, Err(RunError::DeadLetter { offset: 1, .. })), "{lost:?}");
     assert!(committed(&cluster, "losing").await.iter().all(|it| *it <= Some(1)));
     Ok(())
 }
@@ -181,5 +183,62 @@ async fn a_transform_whose_output_is_refused_commits_nothing_of_it() -> Outcome 
     assert!(done <= 3, "{done}");
     let expected: Vec<_> = (0..u32::try_from(done)?).flat_map(|it| [it, it]).collect();
     assert_eq!(read(&cluster, "copies").await?, expected);
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_refused_output_fails_only_its_input() -> Outcome {
+    let (cluster, client, numbers) = single(1).await?;
+    let copies = create(&client, "copies", 1).await?;
+    fill(&numbers, 0..5).await?;
+    let last = Notify::new();
+    let copy = async |record: Record<u32>| {
+        let padding = vec![0; if record.value == 2 { 2 << 20 } else { 0 }];
+        Ok([copies.record("k", &record.value).await?.header("padding", padding)])
+    };
+    let error = numbers.group("g").transform(pending::<()>(), &copy).await.unwrap_err();
+    assert!(matches!(error, RunError::Record { offset: 2, .. }), "{error}");
+    assert_eq!(read(&cluster, "copies").await?, [0, 1]);
+    let skipping = numbers.group("g").on_failure(OnFailure::Skip).transform(last.notified(), &copy);
+    let watching = async {
+        until("the commit", async || committed(&cluster, "g").await == [Some(5)]).await;
+        last.notify_one();
+    };
+    tokio::join!(skipping, watching).0?;
+    assert_eq!(read(&cluster, "copies").await?, [0, 1, 3, 4]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn handlers_wait_for_the_commit_of_large_outputs() -> Outcome {
+    let (cluster, client, numbers) = single(1).await?;
+    let copies = create(&client, "copies", 1).await?;
+    fill(&numbers, 0..40).await?;
+    let last = Notify::new();
+    let running = numbers.group("g").transform(last.notified(), async |record| {
+        if record.value == 39 {
+            // Two limits of 4 MiB hold at most 18 of these outputs.
+            assert!(committed(&cluster, "g").await >= vec![Some(20)]);
+            last.notify_one();
+        }
+        Ok([copies.record("k", &record.value).await?.header("padding", vec![0; 512 << 10])])
+    });
+    running.await?;
+    assert_eq!(read(&cluster, "copies").await?, Vec::from_iter(0..40));
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_topic_that_is_deleted_ends_the_run() -> Outcome {
+    let (cluster, _client, numbers) = single(1).await?;
+    fill(&numbers, 0..1).await?;
+    let running = numbers.group("g").run(pending::<()>(), async |_| {
+        Ok(cluster.cli(["topic", "delete", "numbers", "--yes"]).await.map(drop)?)
+    });
+    let error = running.await.unwrap_err();
+    assert!(
+        matches!(error, RunError::Group(GroupError::Consume(ConsumeError::UnknownTopic { .. }))),
+        "{error}"
+    );
     Ok(())
 }
