@@ -251,6 +251,11 @@ impl GroupConsumer {
         &self.id
     }
 
+    /// The epoch of this member, which each rebalance raises. 0 until it has joined.
+    pub fn epoch(&self) -> i32 {
+        self.membership.borrow().epoch
+    }
+
     /// This member's id and epoch, for [`crate::TransactionalProducer::send_offsets`]: the group
     /// refuses the offsets if the member was removed meanwhile, or has lost the partition. The
     /// epoch is 0 until the member has joined.

@@ -151,7 +151,6 @@ async fn work(
 ) -> Result<()> {
     while !*stopped.borrow() {
         let polled = member.poll(POLL_WAIT).await;
-        let identity = member.member();
         let assigned = member.assignment().into_iter().map(|(_, partition)| partition).collect();
         let told = rebalances.lock().unwrap_or_else(PoisonError::into_inner).clone();
         seen.send_modify(|seen| {
@@ -161,8 +160,8 @@ async fn work(
                 Ok(records) => {
                     let places = records.iter().map(|record| (record.partition, record.offset));
                     seen.records.extend(places);
-                    let generation = u64::try_from(identity.epoch).unwrap_or(0);
-                    let (group, id) = (Arc::clone(&group), identity.member.as_str().into());
+                    let generation = u64::try_from(member.epoch()).unwrap_or(0);
+                    let (group, id) = (Arc::clone(&group), member.member_id().into());
                     seen.polls.push(poll(records, Member { group, generation, id }));
                 }
                 Err(error) => seen.failure = Some(error.to_string()),
