@@ -17,7 +17,7 @@ use tidemark_node::{
     queues::Queues,
     registry::Registry,
     replicas::{ReplicaNetwork, Sessions, Streams},
-    upkeep::journal,
+    upkeep::{journal, maintenance},
 };
 use tidemark_partitions::{
     case_guard::CaseGuard,
@@ -98,6 +98,10 @@ impl Server {
         let (root, health) = (data_dir.root().to_owned(), environment.health.clone());
         let disk_watch = DiskWatch::new(root, config.disk_reserve_bytes, health);
         let plane = ControlPlane::open(&data_dir, &config, &environment, &disk_watch)?;
+        // The first produce request may come before the first periodic check, which also reports a failure.
+        if let Ok(space) = maintenance::space(&data_dir) {
+            disk_watch.observe(space);
+        }
 
         let Environment { clock, metrics, tasks, shard_queue_max: queue_max, .. } = environment;
         let flusher = flusher(&data_dir, &config, &disk_watch, &tasks);
