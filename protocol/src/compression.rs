@@ -8,11 +8,9 @@ mod snappy;
 #[cfg(feature = "zstd")]
 mod zstandard;
 
-use std::{
-    fmt,
-    io::{self, Write},
-    str::FromStr,
-};
+#[cfg(any(feature = "gzip", feature = "lz4", feature = "zstd"))]
+use std::io;
+use std::{fmt, io::Write, str::FromStr};
 
 /// How the records of a batch are compressed. The number is the one in the batch's attributes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -45,7 +45,7 @@ OTHERS = {
         """produce fetch subscribe list_offsets metadata describe_topic find_coordinator group_heartbeat fetch_offsets
         seek_history list_groups describe_group describe_lag describe_broker describe_log_dirs describe_quorum plan_moves
         describe_replicas init_producer_id end_transaction list_transactions
-        describe_transaction list_open_transactions describe_access authenticate act_for relay describe_history
+        describe_transaction list_open_transactions describe_access authenticate authenticate_token act_for relay describe_history
         describe_bucket describe_mirrors verify_mirror queue_heartbeat queue_fetch queue_acknowledge describe_queue
         list_queue_records plan_elections describe_damage describe_health describe_node declare_actor search_audit plan_balance
         summarize_groups describe_tasks check_right
