@@ -95,13 +95,8 @@ impl Server {
         environment: Environment,
     ) -> Result<(Self, Start, Workers), ServerError> {
         let mut checkpoints = recover(&data_dir, &config, &environment)?;
-        let (root, health) = (data_dir.root().to_owned(), environment.health.clone());
-        let disk_watch = DiskWatch::new(root, config.disk_reserve_bytes, health);
+        let disk_watch = disk_watch(&data_dir, &config, &environment);
         let plane = ControlPlane::open(&data_dir, &config, &environment, &disk_watch)?;
-        // The first produce request may come before the first periodic check, which also reports a failure.
-        if let Ok(space) = maintenance::space(&data_dir) {
-            disk_watch.observe(space);
-        }
 
         let Environment { clock, metrics, tasks, shard_queue_max: queue_max, .. } = environment;
         let flusher = flusher(&data_dir, &config, &disk_watch, &tasks);
@@ -172,6 +167,21 @@ impl Server {
             Workers { controller: plane.controller, shards, hosts },
         ))
     }
+}
+
+/// Measures the disk at once, because the first produce request may come before the first periodic check.
+fn disk_watch(
+    data_dir: &DataDir<Disk>,
+    config: &NodeConfig,
+    environment: &Environment,
+) -> DiskWatch {
+    let root = data_dir.root().to_owned();
+    let watch = DiskWatch::new(root, config.disk_reserve_bytes, environment.health.clone());
+    // The periodic check reports a failure.
+    if let Ok(space) = maintenance::space(data_dir) {
+        watch.observe(space);
+    }
+    watch
 }
 
 fn log_dirs(
