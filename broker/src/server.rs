@@ -279,7 +279,10 @@ impl Server {
         }
         let (following, stop) = (Arc::clone(broker), broker.tasks.shutdown().clone());
         broker.tasks.spawn("places", async move {
-            following.slots.watch_credentials(following.images.clone(), stop).await;
+            following
+                .slots
+                .watch_credentials(following.images.clone(), &following.clock, stop)
+                .await;
         });
         let api = broker.config.api.then(|| {
             let (own, hosts) =

@@ -6,6 +6,7 @@ mod access;
 mod audit;
 mod balancing;
 mod bucket;
+mod definitions;
 mod group_summaries;
 mod groups;
 mod history;

@@ -17,7 +17,7 @@ pub struct ClientConfig {
     /// Default: `127.0.0.1:9092`.
     pub bootstrap: Vec<String>,
     /// Name of this program. Members of groups send it to the broker, which shows it in
-    /// `tidemark group describe`. Default: `tidemark-client`.
+    /// `tidemark group describe`. Quotas go by the user, not by this name. Default: `tidemark-client`.
     pub client_id: String,
     /// Time limit for one attempt to resolve the name, connect and agree on a protocol version.
     /// Default: 10 s.

@@ -274,4 +274,13 @@ apis! {
     PinLevel = 159, "pin_level": PinLevelRequest => PinLevelResponse;
     /// Log in with an OAuth token.
     AuthenticateToken = 160, "authenticate_token": AuthenticateTokenRequest => AuthenticateTokenResponse;
+    /// The settings that topics or groups set themselves.
+    ListSettings = 161, "list_settings": ListSettingsRequest => ListSettingsResponse;
+    /// Whether settings, users, ACLs and quotas are valid.
+    CheckDefinitions = 162, "check_definitions": CheckDefinitionsRequest => CheckDefinitionsResponse;
+    /// Whether a quota has recently slowed some consumers down.
+    DescribeThrottling = 163, "describe_throttling":
+        DescribeThrottlingRequest => DescribeThrottlingResponse;
+    /// Change a password, and keep the old one for a while.
+    RotatePassword = 164, "rotate_password": RotatePasswordRequest => RotatePasswordResponse;
 }

@@ -3,6 +3,7 @@
 mod certificate_errors;
 mod certificates;
 mod nodes;
+mod rotation;
 mod sasl;
 mod secured_cluster;
 mod tokens;

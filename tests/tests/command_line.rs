@@ -1,9 +1,12 @@
 //! The `tidemark` command against a real broker: input equals output, and every error has its exit
 //! code and a hint.
 
+mod apply;
 mod consent;
 mod daily_use;
 mod input;
+mod lag_causes;
+mod replay;
 mod topic_changes;
 mod transfers;
 

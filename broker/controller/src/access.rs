@@ -6,6 +6,7 @@
 mod host;
 mod principal;
 mod quotas;
+mod rotation;
 mod rules;
 #[cfg(test)]
 mod spelling_tests;
@@ -14,7 +15,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use tidemark_protocol::{
-    ErrorCode, Failure,
+    ErrorCode, Failure, TimestampMs,
     messages::{Mechanism, Quota, QuotaEntity, Rule, Verifier},
     scram::{ITERATIONS_MAX, ITERATIONS_MIN},
 };
@@ -25,6 +26,7 @@ pub use self::rules::verdict::Verdict;
 pub use self::{
     principal::{PRINCIPAL_BYTES_MAX, canonical_principal, is_same_principal},
     quotas::Quotas,
+    rotation::OldPassword,
     rules::{Asker, Rules},
 };
 use crate::names::quote;
@@ -50,6 +52,9 @@ pub struct Access {
     pub users: BTreeMap<String, User>,
     pub rules: Rules,
     pub quotas: Quotas,
+    /// By user. There are none below feature level 6, so release 0.5.0 reads what is stored.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub old_passwords: BTreeMap<String, OldPassword>,
 }
 
 /// What a user logs in with.
@@ -85,12 +90,23 @@ pub enum AccessChange {
     },
     /// See [`Access::enforced`].
     Enforce(bool),
+    /// Replaces all verifiers, and makes the present ones the user's [`OldPassword`].
+    RotatePassword {
+        user: String,
+        verifiers: Vec<Verifier>,
+        until_ms: TimestampMs,
+    },
 }
 
 impl AccessChange {
     /// Whether a cluster with room for it accepts the change.
     pub fn is_valid(&self) -> bool {
-        Access::default().change(self).is_ok()
+        self.check().is_ok()
+    }
+
+    /// Why not even a cluster with room for it accepts the change.
+    pub fn check(&self) -> Result<(), Failure> {
+        Access::default().change(self)
     }
 }
 
@@ -130,8 +146,10 @@ impl Access {
                 verifiers.retain(|known| known.mechanism != verifier.mechanism);
                 verifiers.push(verifier.clone());
                 verifiers.sort_by_key(|known| known.mechanism);
+                self.old_passwords.remove(user);
             }
             AccessChange::RemoveVerifier { user, mechanism } => {
+                self.old_passwords.remove(user);
                 if let Some(known) = self.users.get_mut(user) {
                     known.verifiers.retain(|verifier| verifier.mechanism != *mechanism);
                     if known.verifiers.is_empty() {
@@ -141,6 +159,7 @@ impl Access {
             }
             AccessChange::RemoveUser { user } => {
                 self.users.remove(user);
+                self.old_passwords.remove(user);
                 self.rules.remove_user(user);
             }
             AccessChange::AddRule(rule) => {
@@ -153,6 +172,9 @@ impl Access {
             AccessChange::RemoveRule(rule) => self.rules.remove(rule),
             AccessChange::SetQuota { entity, quota } => self.quotas.set(entity, *quota)?,
             AccessChange::Enforce(enforced) => self.enforced = *enforced,
+            AccessChange::RotatePassword { user, verifiers, until_ms } => {
+                self.rotate(user, verifiers, *until_ms)?;
+            }
         }
         Ok(())
     }

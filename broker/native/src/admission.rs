@@ -107,6 +107,8 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::DescribeQuorum
         | Api::ChangeQuorum
         | Api::PinLevel
+        | Api::RotatePassword
+        | Api::CheckDefinitions
         | Api::RaiseLevel => (Senders::Anyone, Needs::Acls),
         // A client that connects asks for the metadata of no topic.
         Api::Metadata if !asks_for_topics(frame) => (Senders::Anyone, Needs::Acls),
@@ -132,6 +134,8 @@ fn requirements(api: Api, frame: &Frame) -> (Senders, Needs) {
         | Api::DescribeLag
         | Api::SummarizeGroups
         | Api::DescribeTasks
+        | Api::DescribeThrottling
+        | Api::ListSettings
         | Api::QueueHeartbeat
         | Api::QueueFetch
         | Api::QueueAcknowledge

@@ -18,7 +18,7 @@ use tidemark_protocol::{
     messages::{AuditStoreRequest, DescribeDamageRequest, RegistryStoreRequest},
 };
 use tidemark_service::{
-    access::{change_access, check_right, describe_access},
+    access::{change_access, check_right, describe_access, rotate_password},
     audit::{search::search, store as audit_store},
     cluster::{
         balancing::{balancer, plan_balance},
@@ -37,6 +37,7 @@ use tidemark_service::{
         raise_level::{pin_level, raise_level},
         topic_defaults::topic_defaults,
     },
+    definitions::{check_definitions, list_settings},
     find_coordinator::find_coordinator,
     groups::{administer, heartbeat, inspect, lag, offsets, seek},
     init_producer_id::init_producer_id,
@@ -123,6 +124,9 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::RemoveMember => replier.respond(&frame, administer::remove_member),
         Api::DescribeLag => replier.respond(&frame, lag::describe_lag),
         Api::SummarizeGroups => replier.respond(&frame, lag::summarize_groups),
+        Api::DescribeThrottling => {
+            replier.respond_now(&frame, |request| lag::describe_throttling(broker, &request))
+        }
         Api::DescribeTasks => replier.respond(&frame, inspect::describe_tasks),
         Api::MeasureLag => replier
             .respond(&frame, |broker, request| lag::measure_lag(Arc::clone(&broker), request)),
@@ -181,6 +185,11 @@ pub(super) async fn dispatch(handler: &mut NativeHandler, frame: Frame) -> Start
         Api::DeclareActor => audit::declare_actor(handler, &frame, replier),
         Api::Relay => Box::pin(relay::begin(handler, &frame, replier)).await,
         Api::ChangeAccess => replier.respond(&frame, change_access),
+        Api::RotatePassword => replier.respond(&frame, rotate_password),
+        Api::ListSettings => {
+            replier.respond_now(&frame, |request| Ok(list_settings(broker, &request)))
+        }
+        Api::CheckDefinitions => replier.respond_now(&frame, check_definitions),
         Api::CheckRight => replier.respond_now(&frame, |request| Ok(check_right(broker, &request))),
         Api::DescribeAccess => {
             replier.respond_now(&frame, |request| describe_access(broker, &request))

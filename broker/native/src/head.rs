@@ -36,6 +36,7 @@ pub(super) fn inspect(handler: &mut NativeHandler, head: &[u8], frame_bytes: usi
             | Api::DescribeGroup
             | Api::DescribeLag
             | Api::DescribeTasks
+            | Api::ListSettings
             | Api::FetchOffsets
             | Api::SeekHistory
             | Api::ListTransactions

@@ -16,7 +16,7 @@ use tidemark_controller::{
     access::{ANONYMOUS, Asker},
 };
 use tidemark_protocol::{
-    BrokerId, ErrorCode, Failure,
+    BrokerId, ErrorCode, Failure, TimestampMs,
     messages::{Operation, ResourceKind, Verifier},
 };
 
@@ -116,11 +116,17 @@ impl Identity {
         }
     }
 
-    /// Whether the user has another password since its login, or is another one of the same name. A user that was removed
-    /// is told so, and keeps its connection.
-    pub fn has_lapsed(&self, access: &Access) -> bool {
-        let Self::User(name, verifier) = self else { return false };
-        access.users.get(&**name).is_some_and(|user| !user.verifiers.contains(verifier))
+    /// When the password with which the user has logged in stops working, if it has been replaced. A user that was
+    /// removed is told so, and keeps its connection.
+    pub fn lapses_at_ms(&self, access: &Access) -> Option<TimestampMs> {
+        let Self::User(name, verifier) = self else { return None };
+        access.users.get(&**name).filter(|user| !user.verifiers.contains(verifier))?;
+        let old = access.old_passwords.get(&**name).filter(|old| old.verifiers.contains(verifier));
+        Some(old.map_or(TimestampMs::MIN, |old| old.until_ms))
+    }
+
+    pub fn has_lapsed(&self, access: &Access, now_ms: TimestampMs) -> bool {
+        self.lapses_at_ms(access).is_some_and(|at_ms| at_ms <= now_ms)
     }
 }
 

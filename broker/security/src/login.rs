@@ -89,6 +89,8 @@ pub enum Reason {
     /// The cluster has no such user, or none that can log in with the mechanism.
     UnknownUser,
     WrongPassword,
+    /// The time for which the user's previous password was kept has passed.
+    OldPassword,
     /// The client wants to act as another user than the one that it logs in as.
     ForAnother,
     /// The message is none of the mechanism.
@@ -154,11 +156,23 @@ impl Login {
     }
 }
 
+impl Accepted {
+    /// Refuses an old password after its end. Before that, its client is told no lifetime: it would log in again and
+    /// again as the end comes closer. The broker closes its connection instead.
+    fn at(mut self, now_ms: TimestampMs) -> Result<Self, Refused> {
+        let Identity::User(user, _) = &self.identity else { return Ok(self) };
+        if self.until_ms.take().is_some_and(|until_ms| until_ms <= now_ms) {
+            return Err(Refused { user: Some(user.to_string()), reason: Reason::OldPassword });
+        }
+        Ok(self)
+    }
+}
+
 impl Refused {
     /// The message for the client. It does not say whether there is such a user.
     pub(crate) fn for_client(&self) -> String {
         match self.reason {
-            Reason::UnknownUser | Reason::WrongPassword => {
+            Reason::UnknownUser | Reason::WrongPassword | Reason::OldPassword => {
                 "the user does not exist, or the password is wrong".to_owned()
             }
             Reason::ForAnother => {
@@ -176,6 +190,7 @@ impl Refused {
                 "the user does not exist or has no credentials for this mechanism"
             }
             Reason::WrongPassword => "the password is wrong",
+            Reason::OldPassword => "the password is the previous one, whose time has ended",
             Reason::ForAnother => "its authorization id names another user",
             Reason::Malformed(why) | Reason::Token { why, .. } => why,
         }

@@ -5,6 +5,8 @@
 //! and waits until all earlier reservations are paid off. `broker/service/src/throttle.rs` applies this to
 //! produce and fetch requests.
 
+mod throttled;
+
 use std::{
     collections::HashMap,
     net::IpAddr,
@@ -16,6 +18,7 @@ use tidemark_controller::Image;
 use tidemark_protocol::messages::{Quota, QuotaEntity};
 use tidemark_runtime::metrics::connections::Traffic;
 
+pub use self::throttled::ThrottledClients;
 use crate::access::{Caller, Identity};
 
 /// Longest delay of a response or of a new connection, and longest pause after a response. Members of groups may send their
@@ -30,6 +33,7 @@ const ACCOUNTS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub struct Quotas {
     accounts: Mutex<HashMap<(Traffic, QuotaEntity), Account>>,
+    pub throttled: ThrottledClients,
 }
 
 /// Clones share the account. Amounts are bytes, or connections.

@@ -1,12 +1,17 @@
 //! Changes and describes users and ACLs.
 
-use tidemark_controller::{AccessChange, Answer, Command, access::canonical_principal};
+use tidemark_controller::{
+    AccessChange, Answer, Command,
+    access::{ANONYMOUS, canonical_principal},
+};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
         ChangeAccessRequest, ChangeAccessResponse, CheckRightRequest, CheckRightResponse,
-        DescribeAccessRequest, DescribeAccessResponse, Operation, ResourceKind, UserDescription,
+        DescribeAccessRequest, DescribeAccessResponse, Operation, ResourceKind,
+        RotatePasswordRequest, RotatePasswordResponse, UserDescription,
     },
+    scram,
 };
 use tidemark_security::access::{CLUSTER, Caller, Identity, Resource};
 
@@ -46,6 +51,29 @@ pub async fn change_access(
     }
 }
 
+/// Serves [`RotatePasswordRequest`].
+pub async fn rotate_password(
+    broker: Guarded,
+    request: RotatePasswordRequest,
+) -> Result<RotatePasswordResponse, Failure> {
+    let RotatePasswordRequest { user, verifiers, keep_old_ms, timeout_ms } = request;
+    let until_ms = broker.clock.wall_ms().saturating_add_unsigned(keep_old_ms);
+    let (image, change) =
+        (broker.image(), AccessChange::RotatePassword { user, verifiers, until_ms });
+    let attempt = audit::access::begin(&broker, image.access(), &change);
+    attempt.unless(true).broker().require(Operation::Alter, CLUSTER)?;
+    // The controller may run release 0.5.0.
+    image.require_old_passwords()?;
+    match broker
+        .change_metadata(Command::ChangeAccess { changes: vec![change] }, timeout_ms)
+        .await?
+    {
+        Answer::AccessChanged(outcomes) => outcomes.into_iter().collect::<Result<(), _>>()?,
+        other => return Err(wrong_answer(&other)),
+    }
+    Ok(RotatePasswordResponse {})
+}
+
 /// What is removed comes first, so that one request can replace rules and users.
 fn in_order(request: ChangeAccessRequest) -> Vec<AccessChange> {
     let rules = request.remove_rules.into_iter().map(AccessChange::RemoveRule);
@@ -79,6 +107,12 @@ pub fn describe_access(
     let users = users.map(|(name, user)| UserDescription {
         name: name.clone(),
         verifiers: user.verifiers.iter().map(|one| (one.mechanism, one.iterations)).collect(),
+        salts: user.verifiers.iter().map(|one| scram::to_text(&one.salt)).collect(),
+        old_password_until_ms: access
+            .old_passwords
+            .get(name)
+            .map(|old| old.until_ms)
+            .filter(|until_ms| *until_ms > broker.clock.wall_ms()),
     });
     let asked = principal.map(|user| Caller {
         identity: Identity::of_name(user, access),
@@ -108,5 +142,9 @@ pub fn describe_access(
             .filter(|refusal| is_asked_for(&refusal.user))
             .collect(),
         may: may.collect(),
+        caller: match &broker.caller().identity {
+            Identity::Anonymous => Some(ANONYMOUS.to_owned()),
+            identity => identity.name().map(str::to_owned),
+        },
     })
 }

@@ -113,7 +113,7 @@ impl Broker {
     pub fn mark_authenticated(&self, caller: &Caller, slot: &ConnectionSlot) {
         slot.mark_authenticated(&caller.identity);
         // The password may have changed during the authentication.
-        if caller.identity.has_lapsed(self.image().access()) {
+        if caller.identity.has_lapsed(self.image().access(), self.clock.wall_ms()) {
             slot.close();
         }
     }

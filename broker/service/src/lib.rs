@@ -9,6 +9,7 @@ pub mod activity;
 pub mod audit;
 pub mod broker;
 pub mod cluster;
+pub mod definitions;
 pub mod fetch;
 pub mod find_coordinator;
 pub mod groups;

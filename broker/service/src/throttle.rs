@@ -121,7 +121,8 @@ impl ProduceCharge {
 /// The quota of one fetch response, or of one push.
 #[derive(Debug)]
 pub struct FetchThrottle {
-    account: Option<Account>,
+    /// With the client id.
+    account: Option<(Account, String)>,
     charged_bytes: u64,
     delay: Duration,
     is_refused: bool,
@@ -131,12 +132,13 @@ impl FetchThrottle {
     pub fn new(broker: &Guarded, client_id: &str) -> Self {
         broker.activity().needs_leaders();
         let account = account(broker, &broker.image(), client_id, Traffic::Consumed);
+        let account = account.map(|account| (account, client_id.to_owned()));
         Self { account, charged_bytes: 0, delay: Duration::ZERO, is_refused: false }
     }
 
     /// The size of a response that the client wants to be `asked_bytes`.
     pub fn limit(&self, asked_bytes: u32) -> u32 {
-        let allowance = self.account.as_ref().map(|account| account.allowance(RESPONSE_MAX));
+        let allowance = self.account.as_ref().map(|(account, _)| account.allowance(RESPONSE_MAX));
         allowance
             .and_then(|bytes| u32::try_from(bytes).ok())
             .map_or(asked_bytes, |bytes| bytes.min(asked_bytes))
@@ -147,7 +149,7 @@ impl FetchThrottle {
         if bytes > 0 {
             broker.activity().served();
         }
-        let Some(account) = self.account.as_ref().filter(|_| bytes > 0) else { return true };
+        let Some((account, _)) = self.account.as_ref().filter(|_| bytes > 0) else { return true };
         let Some(delay) = account.try_reserve(bytes as u64, broker.clock.now()) else {
             self.is_refused = true;
             return false;
@@ -160,13 +162,18 @@ impl FetchThrottle {
     /// Waits for the turn of a response with `sent_bytes` of records, which differ from those that were read if they were
     /// converted. Returns how long the connection pauses after the response.
     pub async fn wait(self, broker: &Guarded, sent_bytes: usize) -> Duration {
-        let Some(account) = self.account else { return Duration::ZERO };
+        let Some((account, client_id)) = self.account else { return Duration::ZERO };
         account.correct(self.charged_bytes, sent_bytes as u64);
+        let now = broker.clock.now();
+        if !account.debt(now).is_zero() {
+            let rate = account.allowance(Duration::from_secs(1));
+            broker.quotas.throttled.note(broker.caller().peer_ip, &client_id, rate, now);
+        }
         if sent_bytes == 0 {
             let pause = if self.is_refused { RECHECK_INTERVAL } else { Duration::ZERO };
             return broker.throttled(Traffic::Consumed, pause);
         }
-        let total = account.debt(broker.clock.now()).min(DELAY_MAX).max(self.delay);
+        let total = account.debt(now).min(DELAY_MAX).max(self.delay);
         if !self.delay.is_zero() {
             sleep(self.delay).await;
         }

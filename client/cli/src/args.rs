@@ -15,8 +15,8 @@ use tokio::runtime::Builder;
 
 use crate::{
     commands::{
-        Running, audit, bench, broker, bucket, cluster, consume, group, mirror, partition, produce,
-        profile, quota, schema, topic, txn, up, user,
+        Running, apply, audit, bench, broker, bucket, cluster, consume, group, mirror, partition,
+        produce, profile, quota, schema, topic, txn, up, user,
     },
     complete,
     exit::{CliError, EXIT_CODES_HELP, Exit},
@@ -41,8 +41,10 @@ Examples:
 /// Index from the terms that Kafka operators search for to the commands.
 const TASKS: &str = "\
 Where to find:
-  ACLs                         tidemark user grant, tidemark cluster enforce-access
-  SASL users                   tidemark user create
+  ACLs                         tidemark user describe, tidemark user grant
+  enforce ACLs                 tidemark cluster enforce-access
+  GitOps, a cluster as code    tidemark cluster export, tidemark apply
+  SASL users                   tidemark user create, tidemark user password --keep-old
   TLS and mTLS                 tidemark cluster secure, tidemark user grant --certificate
   backup and restore           tidemark bucket status, tidemark cluster restore, tidemark topic restore
   migrate from Kafka, standby  tidemark mirror check, tidemark mirror start, tidemark mirror promote
@@ -193,6 +195,7 @@ pub(crate) enum Command {
     Group(group::GroupArgs),
     /// Register, list, check and import schemas: Avro, Protobuf and JSON Schema
     Schema(schema::SchemaArgs),
+    Apply(apply::ApplyArgs),
     /// Measure throughput and latency
     Bench(Box<bench::BenchArgs>),
     /// List, describe, drain (decommission) and remove brokers
@@ -275,6 +278,7 @@ pub(crate) fn run(cli: Cli, commit: &'static str) -> Result<Exit, CliError> {
         Command::Topic(args) => Box::pin(topic::run(&session, args)),
         Command::Group(args) => Box::pin(group::run(&session, args)),
         Command::Schema(args) => Box::pin(schema::run(&session, args)),
+        Command::Apply(args) => Box::pin(apply::run(&session, args)),
         Command::Broker(args) => Box::pin(broker::run(&session, args)),
         Command::Bucket(args) => Box::pin(bucket::run(&session, args)),
         Command::Mirror(args) => Box::pin(mirror::run(&session, args)),

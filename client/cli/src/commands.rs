@@ -1,5 +1,6 @@
 //! The subcommands of `tidemark`, one module each. Those that handle every record are re-exported.
 
+pub(crate) mod apply;
 pub(crate) mod audit;
 pub(crate) mod broker;
 pub(crate) mod bucket;

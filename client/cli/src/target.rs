@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// The flags that choose a second cluster.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct Destination {
     /// Brokers of the destination cluster [default: the same cluster]
     #[arg(id = "to_brokers", long = "to-brokers", value_name = "BROKERS", value_delimiter = ',')]

@@ -1,6 +1,7 @@
 //! CSV output for spreadsheets: a header and rows, written so that user data is treated as text.
 //! `produce --csv` reads it back.
 
+mod columns;
 mod table;
 
 use std::{borrow::Cow, fmt};
@@ -11,7 +12,10 @@ use serde::{
 };
 use serde_json::value::RawValue;
 
-pub use self::table::{Row, RowError, Table};
+pub use self::{
+    columns::{Column, Columns},
+    table::{Row, RowError, Table},
+};
 
 /// What makes a spreadsheet take text for a formula, at the beginning of a cell.
 const FORMULA_BEGINS: [char; 6] = ['=', '+', '-', '@', '\t', '\r'];

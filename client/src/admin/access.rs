@@ -7,8 +7,9 @@ use tidemark_protocol::{
     messages::{
         AccessRefusal, ChangeAccessRequest, CheckRightRequest, DescribeAccessRequest,
         DescribeAccessResponse, Mechanism, Operation, QueueSettingsResponse, Quota, QuotaEntity,
-        ResourceKind, Rule, Verifier,
+        ResourceKind, RotatePasswordRequest, Rule, Verifier,
     },
+    quantity::millis,
 };
 
 use super::Admin;
@@ -35,7 +36,29 @@ pub struct AccessChanges {
     pub set_quotas: Vec<(QuotaEntity, Quota)>,
 }
 
+impl AccessChanges {
+    /// Most changes in one call. They are committed together.
+    pub const COUNT_MAX: usize = 1_000;
+}
+
 impl Admin {
+    /// Replaces a user's verifiers, and lets the present password work for `keep_old` too. The new ones need the salts and
+    /// iterations that [`Self::describe_access`] shows.
+    pub async fn rotate_password(
+        &self,
+        user: &str,
+        verifiers: Vec<Verifier>,
+        keep_old: Duration,
+    ) -> Result<(), AdminError> {
+        let request = RotatePasswordRequest {
+            user: user.to_owned(),
+            verifiers,
+            keep_old_ms: millis(keep_old),
+            timeout_ms: self.timeout_ms(),
+        };
+        self.change_idempotent(&request).await.map(drop)
+    }
+
     /// Changes users, rules and quotas. Each change stands by itself, and its outcome is at its place in
     /// the answer: first those of the first list. What is so already stays so.
     pub async fn change_access(

@@ -11,10 +11,10 @@ use tidemark_protocol::{
     messages::{
         CommitOffsetsRequest, CoordinatorKind, DeleteGroupRequest, DeleteOffsetsRequest,
         DescribeGroupRequest, DescribeGroupResponse, DescribeLagRequest, DescribeTasksRequest,
-        DescribeTasksResponse, FetchOffsetsRequest, FetchedOffset, GroupLag, GroupListing,
-        GroupMember, GroupSeek, ListGroupsRequest, MetadataRequest, OffsetToCommit,
-        RemoveMemberRequest, SeekGroupRequest, SeekHistoryRequest, SeekTarget, UnavailableGroups,
-        UndoSeekRequest,
+        DescribeTasksResponse, DescribeThrottlingRequest, FetchOffsetsRequest, FetchedOffset,
+        GroupLag, GroupListing, GroupMember, GroupSeek, ListGroupsRequest, MetadataRequest,
+        OffsetToCommit, RemoveMemberRequest, SeekGroupRequest, SeekHistoryRequest, SeekTarget,
+        UnavailableGroups, UndoSeekRequest,
     },
 };
 
@@ -87,6 +87,27 @@ impl Admin {
     pub async fn describe_group(&self, group: &str) -> Result<DescribeGroupResponse, AdminError> {
         let request = DescribeGroupRequest { group: group.to_owned() };
         self.ask_group(group, &request, Retry::Read).await
+    }
+
+    /// For each member whose fetches a broker has recently throttled, its quota in bytes per second. A broker that does
+    /// not respond is left out.
+    pub async fn throttled_members(
+        &self,
+        group: &DescribeGroupResponse,
+    ) -> Result<Vec<Option<u64>>, AdminError> {
+        let clients =
+            group.members.iter().map(|member| (member.client_id.clone(), member.host.clone()));
+        let request =
+            DescribeThrottlingRequest { group: group.group.clone(), clients: clients.collect() };
+        let mut rates = vec![None; group.members.len()];
+        for response in
+            self.ask_all(&request).await?.into_iter().filter_map(|(_, outcome)| outcome.ok())
+        {
+            for (known, rate) in rates.iter_mut().zip(response.rates) {
+                *known = known.or(rate);
+            }
+        }
+        Ok(rates)
     }
 
     /// The tasks of a Streams group, and why it is not ready.

@@ -276,6 +276,15 @@ impl Schema {
         matches!(&self.model, Model::Protobuf(protobuf) if protobuf.has_ambiguous_indexes())
     }
 
+    /// The fields of the object that decoding gives. For Protobuf, they are those of the first message.
+    pub fn field_names(&self) -> Vec<&str> {
+        match &self.model {
+            Model::Avro(avro) => avro.field_names(),
+            Model::Protobuf(protobuf) => protobuf.decoded_field_names(),
+            Model::Json(schema) => schema.field_names(),
+        }
+    }
+
     /// Like [`decode`](Self::decode), with a warning if the payload may be another Protobuf message.
     pub fn decode_with_warning(
         &self,

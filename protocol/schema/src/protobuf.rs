@@ -86,6 +86,11 @@ impl Protobuf {
         self.normalized_text.capacity() + self.descriptor.capacity() + self.table.memory_bytes()
     }
 
+    pub(crate) fn decoded_field_names(&self) -> Vec<&str> {
+        let fields = self.find_message(None).into_iter().flat_map(|message| &message.fields);
+        fields.map(|field| field.name.as_str()).collect()
+    }
+
     pub(crate) fn can_validate(&self) -> Result<(), SchemaError> {
         self.find_message(None).map(drop)
     }

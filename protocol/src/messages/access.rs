@@ -226,6 +226,9 @@ pub struct DescribeAccessResponse {
     /// In the order of the request, for a client at the address of the one that asks.
     #[serde(default)]
     pub may: Vec<bool>,
+    /// The name under which ACLs know the client that asks. `None`: the administrator, or release 0.5.0 responds.
+    #[serde(default)]
+    pub caller: Option<String>,
 }
 
 /// Something that no rule allows, and that a client wanted to do.
@@ -248,7 +251,27 @@ pub struct UserDescription {
     pub name: String,
     /// What the user can log in with, and the iterations.
     pub verifiers: Vec<(Mechanism, u32)>,
+    /// The salt of each of `verifiers`, in Base64, which any client that begins a login gets too.
+    #[serde(default)]
+    pub salts: Vec<String>,
+    /// Until when the previous password works too.
+    #[serde(default)]
+    pub old_password_until_ms: Option<TimestampMs>,
 }
+
+/// Changes a user's password, and lets the present one work for some more time. It needs feature level 6.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotatePasswordRequest {
+    pub user: String,
+    /// One for each of the user's mechanisms, with the present salt and iterations. A SCRAM client is told those
+    /// before it shows which password it has.
+    pub verifiers: Vec<Verifier>,
+    pub keep_old_ms: u64,
+    pub timeout_ms: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RotatePasswordResponse {}
 
 /// Whom a quota is for: a user, a client id, a client id of a user, or an IP address. An empty text stands for each that
 /// has no quota of its own.

@@ -355,6 +355,9 @@ pub struct MemberDescription {
     pub session_left_ms: Option<u64>,
     /// Time until it is removed, unless it releases the partitions in `revoking`.
     pub revocation_left_ms: Option<u64>,
+    /// The topics of its subscription that do not exist.
+    #[serde(default)]
+    pub missing_topics: Vec<String>,
 }
 
 /// How far a member is with its assignment.

@@ -73,3 +73,17 @@ pub struct MeasureLagResponse {
     /// In the order of the request.
     pub partitions: Vec<Result<PartitionLag, Failure>>,
 }
+
+/// Asks a broker whether it has recently throttled the fetches of a group's members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DescribeThrottlingRequest {
+    pub group: String,
+    /// The client id and the host of each member, as the group's description has them.
+    pub clients: Vec<(String, String)>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DescribeThrottlingResponse {
+    /// For each client that was throttled, its quota in bytes per second. In the order of the request.
+    pub rates: Vec<Option<u64>>,
+}

@@ -17,7 +17,7 @@ ADMINISTRATIVE = {
         "native",
         """abort_transaction add_partitions alter_topic change_access change_broker change_mirror change_queue_records
         change_quorum commit_offsets commit_redrive create_topic delete_group delete_offsets delete_records delete_topic
-        elect_leaders pin_level queue_settings raise_level reassign_partitions registry remove_member restore seek_group undo_seek
+        elect_leaders pin_level queue_settings raise_level reassign_partitions registry remove_member restore rotate_password seek_group undo_seek
         commit_transactional_offsets mark_redriven topic_defaults write_markers balancer""",
     ),
     *names(
@@ -48,7 +48,7 @@ OTHERS = {
         describe_transaction list_open_transactions describe_access authenticate authenticate_token act_for relay describe_history
         describe_bucket describe_mirrors verify_mirror queue_heartbeat queue_fetch queue_acknowledge describe_queue
         list_queue_records plan_elections describe_damage describe_health describe_node declare_actor search_audit plan_balance
-        summarize_groups describe_tasks check_right
+        summarize_groups describe_tasks check_right list_settings check_definitions describe_throttling
 
         quorum_message quorum_hello controller_command heartbeat fetch_metadata introduce replicate replica_positions
         measure_lag join_transaction probe_address mirror_progress mirror_offsets registry_store open_queue write_queues

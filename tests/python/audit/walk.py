@@ -120,6 +120,7 @@ def native_cluster(steps: Walk) -> None:
     cli, orders = steps.cli, steps.partition("orders")
     cli("change_access", "user create shop --password --consume orders", "user.create", "shop")
     cli("change_access", "user password shop --password", "user.password", "shop")
+    cli("rotate_password", "user password shop --keep-old 1h", "user.password", "shop")
     values: Values = {"producer_byte_rate": (None, "1024")}
     cli("change_access", "quota set --user shop --produce 1KiB", "quota.configure", "shop", values)
     cli("change_access", "user delete shop --yes", "user.delete", "shop")

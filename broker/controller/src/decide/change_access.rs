@@ -7,6 +7,7 @@ use tidemark_protocol::{ErrorCode, Failure};
 use crate::{
     access::{AccessChange, CHANGES_MAX, check_verifier},
     command::Answer,
+    feature_level::FeatureLevel,
     image::Image,
     record::{Decision, Record},
 };
@@ -24,7 +25,7 @@ pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision
     let access = Arc::make_mut(&mut after);
     let mut applied = Vec::new();
     let mut apply = |change| {
-        check(change)?;
+        check(image, change)?;
         for change in access.with_other_spellings(change) {
             access.change(&change)?;
             applied.push(change);
@@ -40,9 +41,25 @@ pub(super) fn decide(image: &Image, changes: &[AccessChange]) -> Result<Decision
 }
 
 /// What only new changes have to fulfil: the log may have older ones.
-fn check(change: &AccessChange) -> Result<(), Failure> {
+fn check(image: &Image, change: &AccessChange) -> Result<(), Failure> {
     match change {
         AccessChange::SetVerifier { verifier, .. } => check_verifier(verifier),
+        AccessChange::RotatePassword { verifiers, .. } => {
+            image.require_old_passwords()?;
+            verifiers.iter().try_for_each(check_verifier)
+        }
         _ => Ok(()),
+    }
+}
+
+impl Image {
+    /// Fails while a node of release 0.5.0, which cannot read them, may be in the cluster.
+    pub fn require_old_passwords(&self) -> Result<(), Failure> {
+        if self.feature_level >= FeatureLevel::V6 {
+            return Ok(());
+        }
+        let message = "keeping an old password needs feature level 6; upgrade all nodes, and run `tidemark \
+                       cluster upgrade`";
+        Err(Failure::new(ErrorCode::InvalidRequest, message))
     }
 }

@@ -75,7 +75,7 @@ struct Principal<'a> {
 pub(crate) async fn users(session: Session, Query(query): Query<ListQuery>) -> Outcome {
     let access = describe(&session, query.user.as_deref()).await?;
     let mut principals = BTreeMap::new();
-    for UserDescription { name, verifiers } in &access.users {
+    for UserDescription { name, verifiers, .. } in &access.users {
         let mechanisms = verifiers.iter().map(|(mechanism, _)| mechanism.name()).collect();
         principals.insert(name, Principal { name, mechanisms, ..Principal::default() });
     }

@@ -15,6 +15,7 @@ use tidemark_client::{
         queue::SHARE,
     },
 };
+use tidemark_formats::lag_causes::{self, Cause};
 use tidemark_gateway::describe::{state_name, topic_names};
 
 use crate::{
@@ -125,6 +126,7 @@ struct Described {
     members: Vec<Member>,
     partitions: Vec<PartitionLag>,
     lag: Sum,
+    causes: Vec<Cause>,
     seeks: Vec<Seek>,
     /// Former members, newest first.
     removals: Vec<Removal>,
@@ -190,6 +192,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome
     let admin = session.admin().await?;
     let group = admin.describe_group(&query.name).await?;
     let lags = admin.group_lag(&query.name).await?;
+    let causes = lag_causes::find(&admin, &group, &lags).await;
     let seeks = admin.seek_history(&query.name).await?;
     let changed = seeks.iter().flat_map(|seek| &seek.changes).map(|change| change.partition);
     let partitions = lags.iter().map(|lag| lag.partition).chain(changed);
@@ -222,6 +225,7 @@ pub(crate) async fn show(session: Session, Query(query): Query<Name>) -> Outcome
         is_share_group: !group.is_classic && group.protocol.as_deref() == Some(SHARE),
         members: group.members.into_iter().map(member).collect(),
         lag: GroupSummary::of(&lags, None).into(),
+        causes,
         partitions,
         seeks: seeks.into_iter().rev().map(|seek| names.seek(seek)).collect(),
         removals: removals.collect(),

@@ -155,6 +155,7 @@ export function Group({ name, cluster }) {
     <${Status} of=${polled} />
     ${group.lag.lost_records > 0 && html`<p class="bad">${counted(group.lag.lost_records, 'record')} were deleted before this group consumed them.</p>`}
     ${group.awaits_topics && html`<p class="bad">This group gets no tasks until its topics exist and have matching partition counts. The application's log names them.</p>`}
+    ${group.causes.map((it) => html`<p class="bad" key=${it.text}>Why: ${it.text}; ${it.help}.</p>`)}
     <${LastHour} name=${name} />
     ${group.is_share_group && html`<${Queue} name=${name} mayRedrive=${group.offers.change} cluster=${cluster} />`}
     <h2>Partitions</h2>

@@ -19,6 +19,7 @@ use tidemark_protocol::{
     ErrorCode, Failure, TimestampMs,
     messages::{ActForRequest, AuditActor, Operation, ResourceKind},
 };
+use tidemark_runtime::clock::Clock;
 use tidemark_runtime::tasks::Shutdown;
 use tidemark_security::{
     access::{AnonymousAccess, Caller, ConnectionSlot, Identity, Resource, tally::Tally},
@@ -169,23 +170,24 @@ impl tidemark_gateway::Caller for GatewayCaller {
             (self.close.clone(), self.host_rules.clone(), self.is_shared);
         let expired = |why: &str| Failure::new(ErrorCode::NotAuthenticated, why);
         async move {
-            let expiry = async {
-                let Some(until_ms) = until_ms else { return pending().await };
-                let left_ms = until_ms.saturating_sub(broker.clock.wall_ms()).try_into().unwrap_or(0);
-                tokio::time::sleep(Duration::from_millis(left_ms)).await;
-            };
+            let expiry = reach(&broker.clock, until_ms);
             let revocation = async {
                 loop {
                     let image = broker.image();
                     let (access, identity) = (image.access(), &broker.caller().identity);
-                    if identity.has_lapsed(access) {
+                    if identity.has_lapsed(access, broker.clock.wall_ms()) {
                         return expired("the user's password has changed");
                     }
                     let needs_address = is_shared && host_rules.apply_to(identity, access);
                     if needs_address || (access.enforced && broker.tls.is_none()) {
                         return Failure::new(ErrorCode::NotReady, "the ACLs have changed; start the stream again");
                     }
-                    broker.rules_changed(&image).await;
+                    let lapse = reach(&broker.clock, identity.lapses_at_ms(access));
+                    tokio::select! {
+                        biased;
+                        () = broker.rules_changed(&image) => {}
+                        () = lapse => {}
+                    }
                 }
             };
             tokio::select! {
@@ -201,6 +203,13 @@ impl tidemark_gateway::Caller for GatewayCaller {
     fn take_upload(&self) -> Reservation {
         Box::new(self.upload.take())
     }
+}
+
+/// Completes at this time of the wall clock, if there is one.
+async fn reach(clock: &Clock, at_ms: Option<TimestampMs>) {
+    let Some(at_ms) = at_ms else { return pending().await };
+    let left_ms = at_ms.saturating_sub(clock.wall_ms()).try_into().unwrap_or(0);
+    tokio::time::sleep(Duration::from_millis(left_ms)).await;
 }
 
 #[cfg(test)]

@@ -8,7 +8,8 @@ use tidemark_controller::Image;
 use tidemark_coordinator::{
     GroupConfig, GroupCoordinator, GroupLoader, LoadError, Now, Record, Token, Topic, Topics,
     groups::{
-        CONSUMER, GroupEffect, GroupRequest, GroupResponse, MirrorOffsets, ShareGroups,
+        CONSUMER, GroupEffect, GroupRequest, GroupResponse, MemberDescription, MirrorOffsets,
+        ShareGroups,
         record::TOPIC_EXISTS_HEADER,
         streams::{StreamsHeartbeat, StreamsOutcome},
     },
@@ -17,7 +18,7 @@ use tidemark_coordinator::{
 use tidemark_partitions::unconfirmed::{Started, Step};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, Offset, PartitionIndex, TopicPartition,
-    kafka::{decode_assignment, streams::DescribedGroup},
+    kafka::{decode_assignment, decode_subscription, streams::DescribedGroup},
     messages::ProducerIdentity,
     quantity::millis,
 };
@@ -343,6 +344,18 @@ impl CarryOut for GroupCoordinator {
     fn ended(coordinators: &Coordinators, partition: PartitionIndex) {
         coordinators.held_heartbeats.release_all(partition);
     }
+}
+
+/// The topics that a consumer has subscribed to by name.
+pub fn subscribed(protocol_type: &str, member: &MemberDescription) -> BTreeSet<String> {
+    let is_readable = protocol_type == CONSUMER && !member.classic_metadata.is_empty();
+    let read =
+        is_readable.then(|| decode_subscription(Bytes::copy_from_slice(&member.classic_metadata)));
+    let classic = read.flatten().into_iter().flat_map(|read| read.topics);
+    classic
+        .map(|topic| topic.to_string())
+        .chain(member.subscription.topics.iter().cloned())
+        .collect()
 }
 
 /// What a member of a classic group has, by what its leader has written for it: as far as these are

@@ -13,11 +13,16 @@ use std::{
 };
 
 use tidemark_controller::{Access, Image, access::ANONYMOUS};
+use tidemark_protocol::TimestampMs;
 use tidemark_protocol::messages::{Operation, Permission, Rule};
+use tidemark_runtime::clock::Clock;
 use tidemark_runtime::tasks::Shutdown;
 use tokio::sync::watch;
 
 use super::{Identity, network, tally::Tally};
+
+/// An old password ends by the wall clock, which can jump, so its end is not awaited in one step.
+const OVERLAP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The minimum interval between two warnings about the limit.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
@@ -105,23 +110,39 @@ impl ConnectionSlots {
     }
 
     /// Closes connections whose credentials a metadata change has revoked. Runs until `stop`.
-    pub async fn watch_credentials(&self, mut images: watch::Receiver<Arc<Image>>, stop: Shutdown) {
+    pub async fn watch_credentials(
+        &self,
+        mut images: watch::Receiver<Arc<Image>>,
+        clock: &Clock,
+        stop: Shutdown,
+    ) {
         let mut known = Arc::clone(images.borrow().access());
         let watching = async {
             loop {
-                let changed = images.wait_for(|image| !Arc::ptr_eq(image.access(), &known)).await;
-                let Ok(access) = changed.map(|image| Arc::clone(image.access())) else { return };
-                self.close_revoked(&access);
-                known = access;
+                let now_ms = clock.wall_ms();
+                self.close_revoked(&known, now_ms);
+                let has_overlap = known.old_passwords.values().any(|old| old.until_ms > now_ms);
+                let changed = async {
+                    let image = images.wait_for(|image| !Arc::ptr_eq(image.access(), &known)).await;
+                    image.map(|image| Arc::clone(image.access()))
+                };
+                known = tokio::select! {
+                    biased;
+                    changed = changed => match changed {
+                        Ok(access) => access,
+                        Err(_closed) => return,
+                    },
+                    () = tokio::time::sleep(OVERLAP_CHECK_INTERVAL), if has_overlap => continue,
+                };
             }
         };
         stop.or_stop(watching).await;
     }
 
-    fn close_revoked(&self, access: &Access) {
+    fn close_revoked(&self, access: &Access, now_ms: TimestampMs) {
         let registry = lock(&self.registry);
-        let revoked =
-            registry.authenticated.values().filter(|(identity, _)| identity.has_lapsed(access));
+        let connections = registry.authenticated.values();
+        let revoked = connections.filter(|(identity, _)| identity.has_lapsed(access, now_ms));
         revoked.for_each(|(_, close)| close.start());
     }
 }

@@ -36,7 +36,7 @@ pub struct Logins {
     checks: Semaphore,
     /// Makes tags that say nothing outside this process.
     tag_key: [u8; 16],
-    /// Tags of passwords that were right, see [`PasswordCheck::tag`].
+    /// Tags of passwords that were right.
     remembered: Mutex<HashSet<Vec<u8>>>,
     refusals: Mutex<Refusals>,
 }
@@ -88,6 +88,7 @@ impl Logins {
             }
             End::Decided(decision) => decision,
         };
+        let decision = decision.and_then(|accepted| accepted.at(self.clock.wall_ms()));
         self.metrics.logins().ended(sasl.name(), decision.is_ok());
         match decision {
             Ok(accepted) => Ok(accepted),
@@ -108,13 +109,13 @@ impl Logins {
     }
 
     async fn compare(&self, check: PasswordCheck) -> Result<Accepted, Refused> {
-        let tag = check.tag(&self.tag_key);
-        if lock(&self.remembered).contains(&tag) {
-            return Ok(check.accept());
+        let key = self.tag_key;
+        if let Some(accepted) = check.recall(&key, &lock(&self.remembered)) {
+            return Ok(accepted);
         }
         let _turn = self.checks.acquire().await.expect("nothing closes the semaphore");
-        let compared = tokio::task::spawn_blocking(|| check.run()).await;
-        let accepted = compared.expect("a comparison does not panic")?;
+        let compared = tokio::task::spawn_blocking(move || check.run_with_tag(&key)).await;
+        let (accepted, tag) = compared.expect("a comparison does not panic")?;
         let mut remembered = lock(&self.remembered);
         if remembered.len() >= REMEMBERED_MAX {
             remembered.clear();

@@ -1,13 +1,17 @@
 //! The credentials against which clients are authenticated. An unknown user is indistinguishable
 //! from an existing one, which prevents user enumeration.
 
-use std::ops::Bound;
+use std::{ops::Bound, sync::Arc};
 
 use tidemark_controller::access::{Access, User};
 use tidemark_protocol::{
+    TimestampMs,
     messages::{Mechanism, Verifier},
     scram::ITERATIONS_MIN,
 };
+
+use super::{Accepted, Reason, Refused};
+use crate::access::Identity;
 
 /// No user can have this name.
 const UNKNOWN_NAME: &str = "<unknown>";
@@ -16,10 +20,35 @@ const UNKNOWN_NAME: &str = "<unknown>";
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) verifier: Verifier,
+    /// That of the user's old password, with its end.
+    old: Option<(Arc<Verifier>, TimestampMs)>,
     /// Whether the user exists. If not, nothing can prove that a client is this user.
-    pub(super) is_known: bool,
+    is_known: bool,
     /// See [`recorded_name`].
-    pub(super) name: String,
+    name: String,
+}
+
+impl Found {
+    /// Accepts the client with the first of the user's verifiers that `is_right`. [`Logins`](super::Logins) has the clock,
+    /// and refuses an old password after its end.
+    pub(super) fn accept(
+        &self,
+        user: &Arc<str>,
+        is_right: impl Fn(&Verifier) -> bool,
+        last: impl Fn(&Verifier) -> Vec<u8>,
+    ) -> Option<Accepted> {
+        let old = self.old.iter().map(|(verifier, until_ms)| (&**verifier, Some(*until_ms)));
+        let mut verifiers = [(&self.verifier, None)].into_iter().chain(old);
+        let (verifier, until_ms) =
+            verifiers.find(|(it, _)| is_right(it)).filter(|_| self.is_known)?;
+        let identity = Identity::User(Arc::clone(user), Arc::new(verifier.clone()));
+        Some(Accepted { identity, last: last(verifier), until_ms })
+    }
+
+    pub(super) fn refusal(self) -> Refused {
+        let reason = if self.is_known { Reason::WrongPassword } else { Reason::UnknownUser };
+        Refused { user: Some(self.name), reason }
+    }
 }
 
 /// The user's verifier for the first of these mechanisms that it has.
@@ -29,7 +58,11 @@ pub(super) fn find(access: &Access, name: &str, mechanisms: &[Mechanism]) -> Fou
         mechanisms.iter().copied().find_map(of).cloned()
     };
     if let Some(verifier) = access.users.get(name).and_then(verifier_of) {
-        return Found { verifier, is_known: true, name: name.to_owned() };
+        let old = access.old_passwords.get(name).and_then(|old| {
+            let same = old.verifiers.iter().find(|it| it.mechanism == verifier.mechanism)?;
+            Some((Arc::new(same.clone()), old.until_ms))
+        });
+        return Found { verifier, old, is_known: true, name: name.to_owned() };
     }
     let later = access.users.range::<str, _>((Bound::Excluded(name), Bound::Unbounded));
     let mut others = later.chain(&access.users).map(|(_, user)| user);
@@ -40,7 +73,12 @@ pub(super) fn find(access: &Access, name: &str, mechanisms: &[Mechanism]) -> Fou
         stored_key: Vec::new(),
         server_key: Vec::new(),
     });
-    Found { verifier: invent(name, model), is_known: false, name: recorded_name(access, name) }
+    Found {
+        verifier: invent(name, model),
+        old: None,
+        is_known: false,
+        name: recorded_name(access, name),
+    }
 }
 
 /// The name under which a failed login is recorded. A name that no user has may be a password in the wrong

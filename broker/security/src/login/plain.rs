@@ -1,16 +1,15 @@
 //! PLAIN (RFC 4616): the client sends its password.
 
-use std::{fmt, sync::Arc};
+use std::{collections::HashSet, fmt, sync::Arc};
 
 use tidemark_controller::access::Access;
-use tidemark_protocol::messages::Mechanism;
+use tidemark_protocol::messages::{Mechanism, Verifier};
 
 use super::{
     Accepted, End, Reason, Refused, Step,
     known::{self, Found},
     malformed, refuse,
 };
-use crate::access::Identity;
 
 /// A password that is still to be compared.
 pub struct PasswordCheck {
@@ -51,26 +50,27 @@ pub(super) fn read(message: &[u8], access: &Access) -> Step {
 
 impl PasswordCheck {
     /// Stands for the password and for what it is compared with, which changes with the user. Only for maps in memory.
-    pub(super) fn tag(&self, key: &[u8]) -> Vec<u8> {
-        let stored_key: &[u8] = &self.found.verifier.stored_key;
-        let text = [stored_key, self.user.as_bytes(), b"\0", &self.password];
+    fn tag(&self, key: &[u8], verifier: &Verifier) -> Vec<u8> {
+        let text = [&verifier.stored_key[..], self.user.as_bytes(), b"\0", &self.password];
         Mechanism::ScramSha256.hmac(key, &text.concat())
     }
 
-    /// For a password that was right before.
-    pub(super) fn accept(self) -> Accepted {
-        let identity = Identity::User(self.user, Arc::new(self.found.verifier));
-        Accepted { identity, last: Vec::new(), until_ms: None }
+    /// Accepts a password that was right before, as its tag shows.
+    pub(super) fn recall(&self, key: &[u8], tags: &HashSet<Vec<u8>>) -> Option<Accepted> {
+        self.found.accept(&self.user, |it| tags.contains(&self.tag(key, it)), |_| Vec::new())
+    }
+
+    /// Like [`Self::run`], and returns the tag of a right password too.
+    pub(super) fn run_with_tag(self, key: &[u8]) -> Result<(Accepted, Vec<u8>), Refused> {
+        let is_right = |verifier: &Verifier| verifier.accepts_password(&self.password);
+        let accepted = self.found.accept(&self.user, is_right, |verifier| self.tag(key, verifier));
+        let mut accepted = accepted.ok_or_else(|| self.found.refusal())?;
+        let tag = std::mem::take(&mut accepted.last);
+        Ok((accepted, tag))
     }
 
     /// Takes as long for a user that does not exist.
     pub fn run(self) -> Result<Accepted, Refused> {
-        let is_right = self.found.verifier.accepts_password(&self.password);
-        let reason = match (self.found.is_known, is_right) {
-            (true, true) => return Ok(self.accept()),
-            (true, false) => Reason::WrongPassword,
-            (false, _) => Reason::UnknownUser,
-        };
-        Err(Refused { user: Some(self.found.name), reason })
+        self.run_with_tag(&[]).map(|(accepted, _)| accepted)
     }
 }

@@ -99,6 +99,7 @@ fn advice(reason: &Reason) -> Cow<'static, str> {
     match reason {
         Reason::UnknownUser => " (`tidemark user list` shows all users)".into(),
         Reason::WrongPassword => " (`tidemark user password` sets a new one)".into(),
+        Reason::OldPassword => " (give the client the new password)".into(),
         Reason::ForAnother => " (leave the client's authorization id empty)".into(),
         Reason::Malformed(_) => " (check the client's `sasl.mechanism`)".into(),
         Reason::Token { claims: None, .. } => " (check where the client gets its token)".into(),

@@ -4,22 +4,21 @@ use std::sync::Arc;
 
 use tidemark_controller::access::Access;
 use tidemark_protocol::{
-    messages::Mechanism,
+    messages::{Mechanism, Verifier},
     scram::{attribute, from_text, to_text},
 };
 
 use super::{
-    Accepted, End, Reason, Step,
+    End, Reason, Step,
     known::{self, Found},
     malformed, refuse,
 };
-use crate::access::Identity;
 
 /// One login. After a refusal or a success it takes no further message.
 #[derive(Debug)]
 pub struct Scram {
     mechanism: Mechanism,
-    challenged: Option<Challenged>,
+    challenged: Option<Box<Challenged>>,
 }
 
 /// What the second message of the client is checked against.
@@ -77,13 +76,13 @@ impl Scram {
         let nonce = format!("{theirs}{nonce}");
         let salt = to_text(&found.verifier.salt);
         let challenge = format!("r={nonce},s={salt},i={}", found.verifier.iterations);
-        self.challenged = Some(Challenged {
+        self.challenged = Some(Box::new(Challenged {
             user: user.into(),
             found,
             header: message[..message.len() - bare.len()].to_owned(),
             nonce,
             exchange: format!("{bare},{challenge}"),
-        });
+        }));
         Step::Challenge(challenge.into_bytes())
     }
 }
@@ -106,18 +105,9 @@ impl Challenged {
             return malformed("the nonce does not match the one that the broker sent");
         }
         let exchange = format!("{exchange},{before}");
-        let is_right = found.verifier.accepts(&exchange, &proof);
-        let reason = match (found.is_known, is_right) {
-            (true, true) => {
-                let last = format!("v={}", to_text(&found.verifier.signature(&exchange)));
-                let identity = Identity::User(user, Arc::new(found.verifier));
-                let accepted = Accepted { identity, last: last.into_bytes(), until_ms: None };
-                return Step::End(End::Decided(Ok(accepted)));
-            }
-            (true, false) => Reason::WrongPassword,
-            (false, _) => Reason::UnknownUser,
-        };
-        refuse(Some(found.name), reason)
+        let last = |it: &Verifier| format!("v={}", to_text(&it.signature(&exchange))).into_bytes();
+        let accepted = found.accept(&user, |verifier| verifier.accepts(&exchange, &proof), last);
+        Step::End(End::Decided(accepted.ok_or_else(|| found.refusal())))
     }
 }
 

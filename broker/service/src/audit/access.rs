@@ -59,6 +59,11 @@ pub fn begin(broker: &Guarded, access: &Access, change: &AccessChange) -> Attemp
             let (mechanism, attempt) = (verifier.mechanism, broker.audit(action, user));
             attempt.with(mechanism.name(), password(user, mechanism), Some("a new password"))
         }
+        AccessChange::RotatePassword { user, until_ms, .. } => {
+            let attempt = broker.audit(Action::UserPassword, user);
+            let attempt = attempt.with("password", Some("a password"), Some("a new password"));
+            attempt.with("old_password_until_ms", NONE, Some(until_ms))
+        }
         AccessChange::RemoveVerifier { user, mechanism } => {
             let attempt = broker.audit(Action::UserPassword, user);
             attempt.with(mechanism.name(), password(user, *mechanism), NONE)
@@ -116,6 +121,9 @@ impl Display for InWords<'_> {
         match self.0 {
             AccessChange::SetVerifier { user, verifier } => {
                 write!(out, "user {user:?} has a new password for {}", verifier.mechanism.name())
+            }
+            AccessChange::RotatePassword { user, .. } => {
+                write!(out, "user {user:?} has a new password, and keeps the old one for a while")
             }
             AccessChange::RemoveVerifier { user, mechanism } => {
                 write!(out, "user {user:?} has no password for {}", mechanism.name())

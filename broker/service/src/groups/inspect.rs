@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use tidemark_coordinator::groups::{self, GroupRequest, GroupResponse, record};
-use tidemark_node::coordinators::{groups::assigned, topics::GROUPS};
+use tidemark_node::coordinators::{
+    groups::{assigned, subscribed},
+    topics::GROUPS,
+};
 use tidemark_protocol::{
     Failure, PartitionIndex, TopicPartition,
     kafka::streams::TaskIds,
@@ -17,6 +20,9 @@ use tidemark_protocol::{
 
 use super::{QUESTION_TIMEOUT_MS, ask, partition_of_group, wrong_answer};
 use crate::{Guarded, group as named, topic};
+
+/// Most missing topics that are named for one member.
+const MISSING_TOPICS_MAX: usize = 10;
 
 pub async fn list_groups(
     broker: Guarded,
@@ -82,7 +88,18 @@ pub async fn describe_group(
 ) -> Result<DescribeGroupResponse, Failure> {
     let described = description(&broker, &request.group, QUESTION_TIMEOUT_MS).await?;
     let now_ms = broker.clock.monotonic_ms();
-    let members = described.members.into_iter().map(|member| describe(member, now_ms));
+    let image = broker.image();
+    // Whether a topic exists is a secret of those who may describe it.
+    let is_missing = |name: &String| {
+        image.topic(image.real_name(name)).is_none()
+            && broker.may(&image, Operation::Describe, topic(name))
+    };
+    let members = described.members.into_iter().map(|member| {
+        let subscribed = subscribed(&described.protocol_type, &member);
+        let missing_topics =
+            subscribed.into_iter().filter(is_missing).take(MISSING_TOPICS_MAX).collect();
+        MemberDescription { missing_topics, ..describe(member, now_ms) }
+    });
     Ok(DescribeGroupResponse {
         group: described.group,
         state: described.state,
@@ -177,6 +194,7 @@ fn describe(member: groups::MemberDescription, now_ms: u64) -> MemberDescription
         assigned: list(member.assigned),
         revoking: list(member.revoking),
         target: list(member.target),
+        missing_topics: Vec::new(),
         session_left_ms: left(member.session_deadline_ms),
         revocation_left_ms: left(member.revocation_deadline_ms),
     }

@@ -14,9 +14,9 @@ use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicId, TopicPartition,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
-        DescribeLagRequest, DescribeLagResponse, GroupLag, GroupSummary, MeasureLagRequest,
-        MeasureLagResponse, Operation, PartitionLag, SummarizeGroupsRequest,
-        SummarizeGroupsResponse,
+        DescribeLagRequest, DescribeLagResponse, DescribeThrottlingRequest,
+        DescribeThrottlingResponse, GroupLag, GroupSummary, MeasureLagRequest, MeasureLagResponse,
+        Operation, PartitionLag, SummarizeGroupsRequest, SummarizeGroupsResponse,
     },
     queue::SHARE,
 };
@@ -48,6 +48,19 @@ pub async fn describe_lag(
     }
     let mut measured = measure_committed(&broker, found.committed()).await.into_iter();
     Ok(DescribeLagResponse { partitions: found.lags(&broker, &group, &mut measured).await })
+}
+
+/// Serves [`DescribeThrottlingRequest`].
+pub fn describe_throttling(
+    broker: &Guarded,
+    request: &DescribeThrottlingRequest,
+) -> Result<DescribeThrottlingResponse, Failure> {
+    broker.require(Operation::Describe, named(&request.group))?;
+    let rate = |(client_id, host): &(String, String)| {
+        let address = host.trim_start_matches('/').parse().ok()?;
+        broker.quotas.throttled.rate(address, client_id, broker.clock.now())
+    };
+    Ok(DescribeThrottlingResponse { rates: request.clients.iter().map(rate).collect() })
 }
 
 /// Asks each leader once for many groups.

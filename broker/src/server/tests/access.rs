@@ -88,6 +88,8 @@ async fn each_change_of_users_and_acls_has_its_own_outcome() {
     let user = |name: &str| UserDescription {
         name: name.to_owned(),
         verifiers: vec![(Mechanism::ScramSha256, 4096)],
+        salts: vec![tidemark_protocol::scram::to_text(&verifier().salt)],
+        old_password_until_ms: None,
     };
     assert_eq!((described.users, described.rules), (vec![user("shop")], vec![rule("shop")]));
     assert_eq!((described.enforced, described.may), (false, vec![true, true, false]));

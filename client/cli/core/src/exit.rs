@@ -29,6 +29,8 @@ pub enum Exit {
     Degraded = 6,
     /// Part of the work was done.
     Partial = 7,
+    /// The cluster differs from the files of `apply --dry-run`.
+    Drift = 8,
     /// Its terminal was closed, as shells report it (128 + SIGHUP).
     HungUp = 129,
     /// Interrupted, as shells report it (128 + SIGINT).
@@ -49,7 +51,8 @@ Exit codes:
   0 success              4 conflict, or not confirmed
   1 error                5 timed out
   2 usage error          6 cluster degraded
-  3 not found            7 partial success";
+  3 not found            7 partial success
+                         8 `apply --dry-run` has changes to make";
 
 /// Why a command failed, and what the user can do about it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

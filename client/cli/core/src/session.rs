@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_client::{
     Admin, AdminError, Client, ClientConfig, ConnectError, ConsumeError, GroupError, ProduceError,
-    RequestError,
+    RequestError, TransactionError,
     target::{Target, TargetError},
 };
 use tidemark_protocol::ids::{AUDIT_TOPIC, AUDIT_TOPIC_ALIAS};
@@ -232,6 +232,17 @@ impl From<ProduceError> for CliError {
                     "see `tidemark cluster health`; records that were sent may still be written",
                 ),
             ProduceError::RecordTooLarge { .. } => Self::new(Exit::Usage, message),
+            _ => Self::error(message),
+        }
+    }
+}
+
+impl From<TransactionError> for CliError {
+    fn from(error: TransactionError) -> Self {
+        let message = error.to_string();
+        match error {
+            TransactionError::Produce(error) => error.into(),
+            TransactionError::Request { source, .. } => Self { message, ..source.into() },
             _ => Self::error(message),
         }
     }

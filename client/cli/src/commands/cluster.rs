@@ -12,7 +12,7 @@ mod upgrade;
 use clap::{Args, Subcommand};
 
 use crate::{
-    commands::restore,
+    commands::{apply::export, restore},
     exit::{CliError, Exit},
     session::Session,
 };
@@ -31,10 +31,13 @@ enum Verb {
     AddController(quorum::AddArgs),
     RemoveController(quorum::RemoveArgs),
     Defaults(defaults::DefaultsArgs),
+    Export(export::ExportArgs),
     Balancer(balancer::BalancerArgs),
     Upgrade(upgrade::UpgradeArgs),
     Restore(restore::ClusterArgs),
     Secure(secure::SecureArgs),
+    /// The same as `tidemark access`
+    #[command(hide = true)]
     Access(access::AccessArgs),
     EnforceAccess(access::EnforceArgs),
 }
@@ -47,6 +50,7 @@ pub(crate) async fn run(session: &Session, args: ClusterArgs) -> Result<Exit, Cl
         Verb::AddController(args) => quorum::add(session, args).await,
         Verb::RemoveController(args) => quorum::remove(session, args).await,
         Verb::Defaults(args) => defaults::run(session, &args).await,
+        Verb::Export(args) => export::run(session, &args).await,
         Verb::Balancer(args) => balancer::run(session, args).await,
         Verb::Upgrade(args) => upgrade::run(session, &args).await,
         Verb::Restore(args) => restore::cluster(session, args).await,

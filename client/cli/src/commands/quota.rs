@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use tidemark_client::{AccessChanges, Admin};
+use tidemark_formats::units;
 use tidemark_protocol::messages::{Quota, QuotaEntity};
 
 use crate::{
@@ -67,7 +68,7 @@ struct Entity {
     /// A user, or '*' for the default of users without their own quota
     #[arg(long)]
     user: Option<String>,
-    /// A Kafka `client.id`, or '*'
+    /// A Kafka `client.id`, or '*'. Tidemark's own client sends none with its records, so limit its user
     #[arg(long)]
     client_id: Option<String>,
     /// An IP address, or '*'
@@ -77,18 +78,36 @@ struct Entity {
 
 impl Entity {
     fn entity(self) -> QuotaEntity {
-        let name = |name: String| if name == EACH { String::new() } else { name };
-        QuotaEntity {
-            user: self.user.map(name),
-            client_id: self.client_id.map(name),
-            ip: self.ip.map(name),
-        }
+        entity([self.user, self.client_id, self.ip])
     }
 }
 
+/// The entity with this user, client id and IP address, as people write them.
+pub(crate) fn entity(names: [Option<String>; 3]) -> QuotaEntity {
+    let stored = |name: String| if name == EACH { String::new() } else { name };
+    let [user, client_id, ip] = names.map(|name| name.map(stored));
+    QuotaEntity { user, client_id, ip }
+}
+
+/// The inverse of [`entity`].
+pub(crate) fn names(entity: QuotaEntity) -> [Option<String>; 3] {
+    let written = |name: String| if name.is_empty() { EACH.to_owned() } else { name };
+    [entity.user, entity.client_id, entity.ip].map(|name| name.map(written))
+}
+
 #[derive(Serialize)]
-struct Quotas {
+pub(crate) struct Quotas {
     quotas: Vec<Row>,
+}
+
+impl Quotas {
+    pub(crate) fn new(quotas: impl IntoIterator<Item = (QuotaEntity, Quota)>) -> Self {
+        Self { quotas: quotas.into_iter().map(Row::of).collect() }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.quotas.is_empty()
+    }
 }
 
 /// `*` stands for each without a quota of its own. Rates are per second and broker.
@@ -104,11 +123,11 @@ struct Row {
 
 impl Row {
     fn of((entity, quota): (QuotaEntity, Quota)) -> Self {
-        let name = |name: String| if name.is_empty() { EACH.to_owned() } else { name };
+        let [user, client_id, ip] = names(entity);
         Self {
-            user: entity.user.map(name),
-            client_id: entity.client_id.map(name),
-            ip: entity.ip.map(name),
+            user,
+            client_id,
+            ip,
             producer_byte_rate: quota.producer_byte_rate,
             consumer_byte_rate: quota.consumer_byte_rate,
             connection_creation_rate: quota.connection_creation_rate,
@@ -123,15 +142,14 @@ impl Report for Quotas {
         let mut rows =
             Rows::new(&["USER", "CLIENT ID", "IP", ">PRODUCE/S", ">CONSUME/S", ">CONNECTIONS/S"]);
         let name = |name: &Option<String>| name.clone().unwrap_or_else(|| "-".to_owned());
-        let rate = |rate: Option<u64>| rate.map_or_else(|| "-".to_owned(), |rate| rate.to_string());
         for row in &self.quotas {
             rows.push(vec![
                 name(&row.user),
                 name(&row.client_id),
                 name(&row.ip),
-                rate(row.producer_byte_rate),
-                rate(row.consumer_byte_rate),
-                rate(row.connection_creation_rate),
+                name(&row.producer_byte_rate.map(units::size)),
+                name(&row.consumer_byte_rate.map(units::size)),
+                name(&row.connection_creation_rate.map(|rate| rate.to_string())),
             ]);
         }
         page.table(&rows);
@@ -161,9 +179,7 @@ pub(crate) async fn run(session: &Session, args: QuotaArgs) -> Result<Exit, CliE
     let admin = session.admin().await?;
     let changed = match args.verb {
         Verb::List => {
-            let quotas =
-                admin.describe_access(None).await?.quotas.into_iter().map(Row::of).collect();
-            session.output.print(&Quotas { quotas })?;
+            session.output.print(&Quotas::new(admin.describe_access(None).await?.quotas))?;
             return Ok(Exit::Success);
         }
         Verb::Set { produce: None, consume: None, connections: None, .. } => {
@@ -193,6 +209,6 @@ pub(crate) async fn run(session: &Session, args: QuotaArgs) -> Result<Exit, CliE
         outcome.map_err(|failure| CliError::from_failure(&failure))?;
     }
     let quotas = Some(changed).filter(|(_, quota)| *quota != Quota::default());
-    session.output.print(&Quotas { quotas: quotas.into_iter().map(Row::of).collect() })?;
+    session.output.print(&Quotas::new(quotas))?;
     Ok(Exit::Success)
 }

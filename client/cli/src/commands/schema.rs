@@ -12,7 +12,9 @@ mod snapshot;
 use clap::{Args, Subcommand};
 
 pub(crate) use self::{
+    export::{all_settings, all_versions},
     import::{first_taken, import_one},
+    register::type_of,
     snapshot::Entry,
 };
 use crate::{

@@ -26,6 +26,7 @@ use tidemark_protocol::{
     messages::{DescribeTopicResponse, PartitionReplicas, TopicMetadata, TopicSettings},
 };
 
+pub(crate) use self::delete::DELETION_TIMEOUT;
 pub(crate) use self::tail::Tail;
 use crate::{
     commands::restore,
@@ -52,7 +53,7 @@ enum Verb {
     Describe(describe::DescribeArgs),
     Alter(alter::AlterArgs),
     AddPartitions(add_partitions::AddPartitionsArgs),
-    Copy(copy::CopyArgs),
+    Copy(Box<copy::CopyArgs>),
     Export(export::ExportArgs),
     Import(import::ImportArgs),
     Restore(restore::TopicArgs),
@@ -74,7 +75,7 @@ pub(crate) async fn run(session: &Session, args: TopicArgs) -> Result<Exit, CliE
         Verb::Describe(args) => describe::run(session, args).await,
         Verb::Alter(args) => alter::run(session, args).await,
         Verb::AddPartitions(args) => add_partitions::run(session, args).await,
-        Verb::Copy(args) => copy::run(session, args).await,
+        Verb::Copy(args) => copy::run(session, *args).await,
         Verb::Export(args) => export::run(session, args).await,
         Verb::Import(args) => import::run(session, args).await,
         Verb::Restore(args) => restore::topic(session, args).await,

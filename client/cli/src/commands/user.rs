@@ -1,13 +1,14 @@
-//! `tidemark user`: create, list and delete users, and change their passwords and ACLs. One file
+//! `tidemark user`: create, list, describe and delete users, and change their passwords and ACLs. One file
 //! per subcommand.
 
 mod can;
 mod create;
 mod delete;
+mod describe;
 mod endpoints;
 mod grant;
 mod list;
-mod overlap;
+pub(crate) mod overlap;
 mod password;
 mod rights;
 mod save;
@@ -21,6 +22,11 @@ use tidemark_client::Admin;
 use tidemark_protocol::messages::ANONYMOUS;
 use tidemark_tls::{KEY_TYPES, x509};
 
+pub(crate) use self::{
+    grant::{Allowed, parse_allowed},
+    rights::Rights,
+    secret::Secret,
+};
 use crate::{
     exit::{CliError, Exit},
     format::output,
@@ -37,6 +43,7 @@ pub(crate) struct UserArgs {
 enum Verb {
     Create(create::CreateArgs),
     List(list::ListArgs),
+    Describe(describe::DescribeArgs),
     Password(password::PasswordArgs),
     Grant(grant::GrantArgs),
     Revoke(grant::RevokeArgs),
@@ -48,6 +55,7 @@ pub(crate) async fn run(session: &Session, args: UserArgs) -> Result<Exit, CliEr
     match args.verb {
         Verb::Create(args) => create::run(session, args).await,
         Verb::List(args) => list::run(session, &args).await,
+        Verb::Describe(args) => describe::run(session, args).await,
         Verb::Password(args) => password::run(session, args).await,
         Verb::Grant(args) => grant::grant(session, args).await,
         Verb::Revoke(args) => grant::revoke(session, args).await,
@@ -79,7 +87,7 @@ impl Holder {
         if self.certificate {
             return principal_in(&self.name);
         }
-        let is_unlisted = self.token || self.name.contains(['=', ':']) || self.name == ANONYMOUS;
+        let is_unlisted = self.token || has_no_password(&self.name) && self.name != "*";
         if is_unlisted || !admin.describe_access(Some(&self.name)).await?.users.is_empty() {
             return Ok(self.name);
         }
@@ -91,6 +99,11 @@ impl Holder {
         }
         Err(error)
     }
+}
+
+/// Whether no user with a password can have this name: that of a certificate, of anonymous clients, or of all users.
+pub(crate) fn has_no_password(name: &str) -> bool {
+    name.contains(['=', ':']) || [ANONYMOUS, "*"].contains(&name)
 }
 
 fn principal_in(path: &str) -> Result<String, CliError> {

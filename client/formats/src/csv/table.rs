@@ -42,6 +42,8 @@ pub enum RowError {
     NotText,
     #[error("is not a JSON object, unlike the first record")]
     NotObject,
+    #[error("is not a JSON object, so it has no fields")]
+    NoFields,
     #[error("needs more than {COLUMNS_MAX} columns")]
     TooWide,
 }
@@ -78,6 +80,15 @@ impl Table {
             }
         }
         Ok(Some(Row { text, width: self.columns.len() }))
+    }
+
+    /// Adds columns for fields that later records may have, unless values are no objects.
+    pub fn expect(&mut self, fields: &[String]) {
+        let has_fields = self.layout == Some(Layout::Fields);
+        for field in fields.iter().filter(|_| has_fields) {
+            // A record that has a field beyond the limit reports it.
+            self.column(field).ok();
+        }
     }
 
     /// Appends the line that names the columns, if there are any.

@@ -3,7 +3,11 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use tidemark_client::{Admin, AdminError, RequestError};
-use tidemark_protocol::{ErrorCode, batch::RecordHeader, messages::SchemaKey};
+use tidemark_protocol::{
+    ErrorCode,
+    batch::RecordHeader,
+    messages::{SchemaKey, VersionFilter},
+};
 use tidemark_schema::Schema;
 
 use super::{Part, Schemas, describe, payload, schema_key};
@@ -85,6 +89,22 @@ impl Decoder {
     ) -> Result<[Decoded; 2], AdminError> {
         let key = self.decode_part(topic, Part::Key, key, headers).await?;
         Ok([key, self.decode_part(topic, Part::Value, value, headers).await?])
+    }
+
+    /// The fields of the schema with this id, and of the live versions of the topic's subject, as far as those can be read.
+    pub async fn value_fields(&self, topic: &str, schema_id: u32) -> Vec<String> {
+        let subject = Part::Value.subject(topic);
+        let versions = self.admin.schema_versions(VersionFilter::Subject(subject.clone())).await;
+        let live = versions.into_iter().flatten().filter(|version| !version.is_deleted);
+        let mut fields = Vec::new();
+        for id in
+            [schema_id].into_iter().chain(live.map(|version| version.id).rev().take(KNOWN_MAX))
+        {
+            if let Ok(Ok((_, schema))) = self.look_up(SchemaKey::Id(id), &subject).await {
+                fields.extend(schema.field_names().into_iter().map(str::to_owned));
+            }
+        }
+        fields
     }
 
     async fn decode_part(

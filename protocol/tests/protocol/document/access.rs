@@ -48,6 +48,8 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
     api(all, &change, ChangeAccessResponse { changes: vec![Ok(()), Err(failure())] });
 
     let user = UserDescription {
+        salts: vec!["c2FsdA==".to_owned()],
+        old_password_until_ms: Some(1_700_000_000_000),
         name: "shop".to_owned(),
         verifiers: vec![(Mechanism::ScramSha256, 4096)],
     };
@@ -69,10 +71,29 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
         quotas: vec![(entity, quota)],
         refusals: vec![refusal],
         may: vec![true],
+        caller: Some("ops".to_owned()),
     };
     let may = vec![(Operation::Write, ResourceKind::Topic, "orders".to_owned())];
     api(all, &DescribeAccessRequest { user: Some("shop".to_owned()), may }, answer);
     identity(all);
+    definitions(all);
+}
+
+fn definitions(all: &mut Vec<Sample>) {
+    let own = [("retention_ms".to_owned(), "1000".to_owned())];
+    let listed =
+        ListSettingsResponse { settings: vec![("orders".to_owned(), own.into())], has_more: false };
+    api(all, &ListSettingsRequest { resource: ResourceKind::Topic, after: String::new() }, listed);
+    let user = Definition::User("shop".to_owned());
+    let checked = CheckDefinitionsResponse { definitions: vec![Ok(user.clone())] };
+    api(all, &CheckDefinitionsRequest { definitions: vec![user] }, checked);
+    let clients = vec![("billing".to_owned(), "10.0.0.7".to_owned())];
+    let throttling = DescribeThrottlingRequest { group: "billing".to_owned(), clients };
+    api(all, &throttling, DescribeThrottlingResponse { rates: vec![Some(1 << 20)] });
+    let (user, verifiers) = ("shop".to_owned(), Vec::new());
+    let rotation =
+        RotatePasswordRequest { user, verifiers, keep_old_ms: 3_600_000, timeout_ms: 5_000 };
+    api(all, &rotation, RotatePasswordResponse {});
 }
 
 fn identity(all: &mut Vec<Sample>) {

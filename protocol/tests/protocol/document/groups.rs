@@ -135,6 +135,7 @@ fn inspection(all: &mut Vec<Sample>) {
     api(all, &ListGroupsRequest {}, list);
 
     let member = MemberDescription {
+        missing_topics: vec!["ordrs".to_owned()],
         member: "worker-1".to_owned(),
         instance: None,
         client_id: "worker".to_owned(),

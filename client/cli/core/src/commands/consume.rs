@@ -25,6 +25,7 @@ use std::{
 
 use clap::Args;
 use tidemark_client::{Client, Consumer, ConsumerConfig, Isolation, Position};
+use tidemark_formats::csv::{Column, Columns};
 use tidemark_protocol::PartitionIndex;
 
 use crate::{
@@ -42,7 +43,7 @@ use crate::{
     stop::Stop,
 };
 use decode::DecodeArgs;
-use filter::{Filter, FilterArgs};
+pub use filter::{Filter, FilterArgs};
 use last::LAST_MAX;
 use omissions::Stall;
 use print::{Printed, Printer};
@@ -67,6 +68,7 @@ Examples:
   tidemark consume orders --offset -10 -e -f '%p/%o %d %k=%v\\n'
   tidemark consume orders --offset @-1h:@-5m -o json
   tidemark consume orders -e -o csv > orders.csv
+  tidemark consume orders -e -o csv --columns @time,@key,id,coupon
   tidemark consume orders -p 3 --offset 100:+5 --meta-only
   tidemark consume orders -e --decode | jq .total
   tidemark consume orders --group billing
@@ -87,7 +89,7 @@ Examples:
 /// Unix socket gets one record at a time, and closing it is an error. Records that were deleted before
 /// the group read them are named, and the exit code is 7.
 ///
-/// On a terminal, or with --decode, keys and values that name a schema in the registry are printed and
+/// On a terminal, with -o csv or with --decode, keys and values that name a schema in the registry are printed and
 /// searched as JSON.
 ///
 /// With -o json, values are printed as strings, so that `tidemark produce --json` reproduces the
@@ -97,7 +99,8 @@ Examples:
 /// With -o csv, each value that is a JSON object becomes a row, in the form that `tidemark produce
 /// --csv` reads. Other values are printed after their keys. A read with an end prints all rows at that
 /// end, with a column for every field. Otherwise, and with --group, --queue or --rate, the header names
-/// the fields of the first records, and a later field ends the read with an error. Text that starts with =, +, -
+/// the fields of the first records and of their subject's schemas, and another field ends the read with an error.
+/// With --columns, rows are printed at once, and other fields are left out. Text that starts with =, +, -
 /// or @ and is no number is prefixed with an apostrophe, so that spreadsheets do not evaluate it.
 #[derive(Debug, Args)]
 #[command(
@@ -150,6 +153,10 @@ pub struct ConsumeArgs {
     /// Format for each record; see --help [default: '%v\n']
     #[arg(short, long, conflicts_with = "meta_only")]
     format: Option<Template>,
+
+    /// The columns of -o csv: fields of the value, and @topic, @partition, @offset, @time, @key or @value
+    #[arg(long, value_name = "NAMES", value_delimiter = ',')]
+    columns: Vec<Column>,
 
     /// Print topic, partition, offset, time, key size and value size instead of the contents
     #[arg(long)]
@@ -251,7 +258,8 @@ async fn consume(session: &Session, mut args: ConsumeArgs) -> Result<Exit, CliEr
     }
     let client = session.client().await?;
     if !args.meta_only {
-        printer.decode_with(args.decode.decoding(&client, printer.is_terminal()));
+        let is_for_people = printer.is_terminal() || session.output.format == Format::Csv;
+        printer.decode_with(args.decode.decoding(&client, is_for_people));
     }
     if let Some(group) = &args.group {
         return Box::pin(group::run(session, &client, &args, group, range, printer)).await;
@@ -370,15 +378,20 @@ async fn read(
 
 fn printer(session: &Session, args: &ConsumeArgs) -> Result<Printer, CliError> {
     let template = |text: &str| text.parse::<Template>().expect("the format is a constant");
+    let chosen = (!args.columns.is_empty()).then(|| Columns::new(args.columns.clone()));
+    if chosen.is_some() && session.output.format != Format::Csv {
+        return Err(CliError::usage("--columns needs -o csv"));
+    }
     let style = match (session.output.format, &args.format) {
         (Format::Json | Format::Csv, Some(_)) => {
             return Err(CliError::usage("-f and -o cannot be used together: choose one format"));
         }
         (Format::Csv, None) if args.meta_only => {
-            return Err(CliError::usage("--meta-only cannot be printed as CSV")
-                .with_hint("use -f '%t,%p,%o,%d,%K,%V\\n'"));
+            return Err(CliError::usage("--meta-only cannot be printed as CSV").with_hint(
+                "use --columns @topic,@partition,@offset,@time, or -f '%t,%p,%o,%d,%K,%V\\n'",
+            ));
         }
-        (Format::Csv, None) => print::Style::Csv(Rows::new(session.output.headers).into()),
+        (Format::Csv, None) => print::Style::Csv(Rows::new(session.output.headers, chosen).into()),
         (Format::Json, None) if args.meta_only => print::Style::JsonMetadata,
         (Format::Json, None) => print::Style::Json,
         (Format::Table | Format::Wide, Some(template)) => print::Style::Template(template.clone()),

@@ -153,7 +153,7 @@ impl Output {
             }
             Format::Json if self.terminal.is_some() => escape::visible_json(json(report)?),
             Format::Json => json(report)?,
-            Format::Yaml => serde_yaml_ng::to_string(&Envelope { schema: R::SCHEMA, report })
+            Format::Yaml => serde_saphyr::to_string(&Envelope { schema: R::SCHEMA, report })
                 .map_err(|error| CliError::error(format!("cannot print: {error}")))?
                 .into_bytes(),
             Format::Csv => {

@@ -31,12 +31,12 @@ const RECENT: Duration = Duration::from_hours(1);
 ///
 /// These requests succeed until you run `tidemark cluster enforce-access`, so you can see which
 /// clients enforcement would break. Each broker keeps the latest 1,000 since it started. `tidemark
-/// user can` checks a single permission.
+/// user describe` lists the ACLs, and `tidemark user can` checks a single permission.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   tidemark access
-  tidemark cluster access -o json")]
+  tidemark access -o json")]
 pub(crate) struct AccessArgs {}
 
 /// Enforce ACLs: deny every request that no ACL allows

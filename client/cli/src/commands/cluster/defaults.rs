@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::{AdminError, DefaultsMode};
+use tidemark_formats::units;
 use tidemark_protocol::{
     ErrorCode,
     messages::{TopicAtRisk, TopicDefault, TopicDefaultsResponse},
@@ -24,8 +25,7 @@ use crate::{
 /// Show or change the defaults of topic settings
 ///
 /// A default applies at once to all existing and new topics that do not set the value themselves,
-/// except internal topics. It takes precedence over the brokers' `topic_defaults` setting. An
-/// upgraded cluster needs `tidemark cluster upgrade` first.
+/// except internal topics. It takes precedence over the brokers' `topic_defaults` setting.
 ///
 /// If a change can delete records, the command lists the affected topics and asks for confirmation.
 /// Without a terminal, such a change requires --yes. With `--dry-run -o name` it prints only those topics.
@@ -99,7 +99,13 @@ impl Outcome {
         let mut rows = Rows::new(&["SETTING", "BEFORE", after, "SOURCE"]);
         for it in &self.defaults {
             if let Some(previous) = &it.previous {
-                rows.push([&it.name, previous, &it.value, &it.source].map(String::clone).to_vec());
+                let shown = |value| units::topic_setting(&it.name, value);
+                rows.push(vec![
+                    it.name.clone(),
+                    shown(previous),
+                    shown(&it.value),
+                    it.source.clone(),
+                ]);
             }
         }
         page.table(&rows);

@@ -107,6 +107,7 @@ impl Report for Described {
             ("epoch", self.epoch.to_string()),
             ("lag", self.lag.summary()),
         ]);
+        self.lag.explain(page);
         if !self.members.is_empty() {
             page.title("Members");
             let mut rows =
@@ -179,7 +180,7 @@ pub(super) async fn run(session: &Session, args: &DescribeArgs) -> Result<Exit, 
     let partitions =
         group.members.iter().flat_map(|member| member.assigned.iter().chain(&member.revoking));
     let names = Names::of(&admin, partitions).await?;
-    let lag = Lag::of(&admin, &args.group).await?;
+    let lag = Lag::of(&admin, &args.group).await?.with_causes(&admin, &group).await;
     let mut described = described(group, &names, lag);
     if described.protocol == SHARE {
         let with_defaults = session.output.format == Format::Wide;

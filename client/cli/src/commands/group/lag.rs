@@ -5,9 +5,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::Serialize;
 use tidemark_client::Admin;
+use tidemark_formats::lag_causes::{self, Cause};
 use tidemark_protocol::{
     Offset, PartitionIndex,
-    messages::{GroupLag, GroupState, STREAMS},
+    messages::{DescribeGroupResponse, GroupLag, GroupState, STREAMS},
 };
 
 use super::or_dash;
@@ -31,6 +32,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// AGE: age of the oldest unconsumed record. EMPTY IN: time until the group catches up at its
 /// current rate. DELETED IN: time until retention may delete unconsumed records. LOST: records
 /// deleted before the group consumed them.
+///
+/// It names the causes that the brokers know: an open transaction, a quota, no member, no recent commit,
+/// and a subscription to a missing topic.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -62,6 +66,9 @@ pub(super) struct Lag {
     /// Records that were deleted before they were read.
     pub(super) lost_records: u64,
     pub(super) partitions: Vec<PartitionLag>,
+    causes: Vec<Cause>,
+    #[serde(skip)]
+    measured: Vec<GroupLag>,
 }
 
 #[derive(Serialize)]
@@ -88,10 +95,15 @@ pub(super) struct PartitionLag {
 impl Report for Lag {
     const SCHEMA: &'static str = "tidemark/group.lag/1";
 
+    fn rows_field(&self) -> Option<&'static str> {
+        Some("partitions")
+    }
+
     fn page(&self, page: &mut Page) {
         if page.has_headers() {
             let tone = if self.lost_records > 0 { Tone::Bad } else { Tone::Plain };
             page.line(&format!("{} is behind by {}", self.group, self.summary()), tone);
+            self.explain(page);
         }
         page.table(&self.rows());
     }
@@ -113,6 +125,8 @@ impl Lag {
             age_ms: 0,
             lost_records: 0,
             partitions: Vec::with_capacity(lags.len()),
+            causes: Vec::new(),
+            measured: lags.clone(),
         };
         for one in lags {
             if let Ok(known) = &one.lag {
@@ -126,6 +140,29 @@ impl Lag {
         let place = |lag: &PartitionLag| (lag.topic.clone(), lag.partition);
         lag.partitions.sort_by_key(place);
         Ok(lag)
+    }
+
+    pub(super) async fn with_causes(
+        mut self,
+        admin: &Admin,
+        group: &DescribeGroupResponse,
+    ) -> Self {
+        self.causes = lag_causes::find(admin, group, &self.measured).await;
+        self
+    }
+
+    /// Like [`Self::with_causes`]. The lag is reported even if the group cannot be described any more.
+    async fn explained(self, admin: &Admin) -> Self {
+        match admin.describe_group(&self.group).await {
+            Ok(group) => self.with_causes(admin, &group).await,
+            Err(_) => self,
+        }
+    }
+
+    pub(super) fn explain(&self, page: &mut Page) {
+        for Cause { text, help, .. } in &self.causes {
+            page.line(&format!("why: {text}; {help}"), Tone::Bad);
+        }
     }
 
     /// Whether the lag of every partition is known.
@@ -229,7 +266,8 @@ async fn lacks_tasks(admin: &Admin, group: &str) -> Result<bool, CliError> {
 pub(super) async fn run(session: &Session, args: &LagArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
     if let Some(interval) = args.watch.interval() {
-        return watch::repeat(session, interval, || Lag::of(&admin, &args.group)).await;
+        let measure = || async { Ok(Lag::of(&admin, &args.group).await?.explained(&admin).await) };
+        return watch::repeat(session, interval, measure).await;
     }
     let deadline = args.wait.map(|wait| Instant::now() + wait);
     let status = Status::new();
@@ -248,7 +286,7 @@ pub(super) async fn run(session: &Session, args: &LagArgs) -> Result<Exit, CliEr
             continue;
         }
         drop(status);
-        session.output.print(&lag)?;
+        session.output.print(&lag.explained(&admin).await)?;
         if may_be_more {
             output::note(format_args!(
                 "the lag may be higher, because the group has not assigned all its tasks; see \

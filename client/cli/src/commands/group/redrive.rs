@@ -69,6 +69,8 @@ pub(crate) struct RedriveArgs {
 /// Finish records of a share group without delivering them
 ///
 /// They get no dead letters. With key order, the next records of their keys are delivered.
+///
+/// To skip a record in a consumer group, use `tidemark group seek GROUP TOPIC -p PARTITION --by +1`.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -1,16 +1,15 @@
 //! `tidemark schema export`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidemark_client::{Admin, ErrorCode};
-use tidemark_formats::{
-    confluent::{ConfigBody, SchemaBody},
-    listing::Listing,
-};
+use tidemark_formats::{confluent::ConfigBody, listing::Listing};
 use tidemark_protocol::{
-    messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},
+    messages::{
+        RegistryCall, RegistrySettings, SchemaKey, SchemaVersion, StoredSchema, VersionFilter,
+    },
     subject::{canonical, context_of, qualified},
 };
 
@@ -31,31 +30,38 @@ pub(crate) struct ExportArgs {}
 
 pub(super) async fn run(admin: &Admin, ExportArgs {}: &ExportArgs) -> Result<Exit, CliError> {
     let mut snapshot = Snapshot::new();
-    let Versions { bodies, is_complete } = all_versions(admin).await?;
-    snapshot.versions = bodies;
+    let Versions { entries, is_complete } = all_versions(admin).await?;
+    snapshot.versions = entries.into_iter().map(Into::into).collect();
     snapshot.max_ids.extend(admin.registry(RegistryCall::Contexts).await?.contexts);
-    loop {
-        let after = snapshot.settings.keys().next_back().cloned();
-        let page = admin.registry(RegistryCall::Scopes { after }).await?;
-        snapshot
-            .settings
-            .extend(page.scopes.into_iter().map(|(it, own)| (it, ConfigBody::of(own))));
-        if !page.has_more {
-            break;
-        }
-    }
+    let settings = all_settings(admin).await?.into_iter();
+    snapshot.settings = settings.map(|(scope, own)| (scope, ConfigBody::of(own))).collect();
     let mut json = serde_json::to_vec_pretty(&snapshot).expect("writing into memory cannot fail");
     json.push(b'\n');
     output::print_bytes(&json).map(|()| if is_complete { Exit::Success } else { Exit::Partial })
 }
 
-struct Versions {
-    bodies: Vec<SchemaBody>,
-    /// Whether they include all versions that they reference.
-    is_complete: bool,
+/// The own settings of each subject and context that has some, and of the registry under the empty name.
+pub(crate) async fn all_settings(
+    admin: &Admin,
+) -> Result<BTreeMap<String, RegistrySettings>, CliError> {
+    let mut settings = BTreeMap::new();
+    loop {
+        let after = settings.keys().next_back().cloned();
+        let page = admin.registry(RegistryCall::Scopes { after }).await?;
+        settings.extend(page.scopes);
+        if !page.has_more {
+            return Ok(settings);
+        }
+    }
 }
 
-async fn all_versions(admin: &Admin) -> Result<Versions, CliError> {
+pub(crate) struct Versions {
+    pub(crate) entries: Vec<Entry>,
+    /// Whether they include all versions that they reference.
+    pub(crate) is_complete: bool,
+}
+
+pub(crate) async fn all_versions(admin: &Admin) -> Result<Versions, CliError> {
     let (mut listing, mut missing_before) = (Listing::default(), BTreeSet::new());
     while listing.may_attempt() {
         let all = VersionFilter::Prefix { prefix: String::new(), latest_only: false };
@@ -79,9 +85,8 @@ async fn all_versions(admin: &Admin) -> Result<Versions, CliError> {
                      contain it; export as a user whose ACLs allow it to describe that subject"
                 ));
             }
-            let bodies =
-                entries.into_iter().map(|(it, schema)| Entry::new(it, schema).into()).collect();
-            return Ok(Versions { bodies, is_complete: missing.is_empty() });
+            let entries = entries.into_iter().map(|(it, schema)| Entry::new(it, schema)).collect();
+            return Ok(Versions { entries, is_complete: missing.is_empty() });
         }
         missing_before = missing;
     }

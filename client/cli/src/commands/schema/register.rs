@@ -105,7 +105,7 @@ impl SchemaFile {
 }
 
 /// Avro schemas are often kept in `.json` files, and would pass as JSON Schemas that allow anything.
-fn type_of(file: &Path, text: &str) -> Option<SchemaType> {
+pub(crate) fn type_of(file: &Path, text: &str) -> Option<SchemaType> {
     #[derive(serde::Deserialize)]
     struct Top {
         r#type: String,

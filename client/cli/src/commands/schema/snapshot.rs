@@ -29,8 +29,8 @@ pub(super) struct Snapshot {
 #[serde(try_from = "SchemaBody", into = "SchemaBody")]
 pub(crate) struct Entry {
     pub(crate) version: SchemaVersion,
-    pub(super) definition: SchemaDefinition,
-    pub(super) guid: Option<[u8; 16]>,
+    pub(crate) definition: SchemaDefinition,
+    pub(crate) guid: Option<[u8; 16]>,
 }
 
 impl Snapshot {

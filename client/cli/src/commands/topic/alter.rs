@@ -6,6 +6,7 @@ use tidemark_client::TopicChanges;
 use tidemark_formats::{
     consent::{self, TopicChange},
     topic_changes::{self, Change},
+    units,
 };
 
 use super::effects::Effects;
@@ -70,7 +71,8 @@ impl Report for Altered {
         let mut rows =
             Rows::new(&["SETTING", "BEFORE", if self.dry_run { "WOULD BE" } else { "NOW" }]);
         for change in &self.changes {
-            rows.push(vec![change.setting.clone(), change.before.clone(), change.after.clone()]);
+            let shown = |value| units::topic_setting(&change.setting, value);
+            rows.push(vec![change.setting.clone(), shown(&change.before), shown(&change.after)]);
         }
         page.table(&rows);
         if self.dry_run {

@@ -1,13 +1,20 @@
 //! `tidemark topic copy`: copy a topic within a cluster or between clusters.
 
+mod append;
+mod selection;
+
 use std::time::Instant;
 
 use clap::Args;
 use tidemark_client::Client;
 use tidemark_protocol::{Offset, subject::transfer::Renaming};
 
+use self::{
+    append::{Appender, Timestamps},
+    selection::{Selection, SelectionArgs},
+};
 use super::transfer::{
-    Item, Omission, Transferred, Without,
+    Item, Omission, Portion, Transferred, Without,
     fill::{Filler, Plan},
     origin::Origin,
     schemas,
@@ -26,6 +33,12 @@ use crate::{
 /// Copies the records currently in FROM to a new topic TO. If the copy is interrupted, run the same
 /// command to resume without duplicates. Nothing else may write to TO until the copy completes.
 ///
+/// --offset, --partition and the filters choose some records, as for `tidemark consume`. The filters see the stored
+/// bytes.
+///
+/// With --append, TO exists already and may be FROM. The records are added in one transaction, so all of them or
+/// none are committed. They keep their partitions if both topics have the same number, and otherwise go by their keys.
+///
 /// Replication and placement follow the destination's defaults. Schemas keep their ids, and nothing is
 /// copied if one of them means another schema there. It exits with 7 if records of FROM were deleted
 /// before it could read them.
@@ -35,15 +48,27 @@ Examples:
   tidemark topic copy orders orders-test
   tidemark topic copy orders orders --to-brokers staging:9092
   tidemark topic copy orders orders --login production.toml --to-login staging.toml
+  tidemark topic copy orders retry --offset @-2h:@-1h --grep timeout --append
   tidemark topic copy orders archive --set retention_ms=unlimited")]
 pub(crate) struct CopyArgs {
     /// Name of the topic to copy
     #[arg(value_name = "FROM")]
     from: String,
 
-    /// Name of the topic to create
+    /// Name of the topic to create, or to append to
     #[arg(value_name = "TO")]
     to: String,
+
+    /// Add the records to the existing topic TO
+    #[arg(long, conflicts_with_all = ["set", "replication_factor"])]
+    append: bool,
+
+    /// Give the appended records the present time
+    #[arg(long, requires = "append")]
+    new_timestamps: bool,
+
+    #[command(flatten)]
+    selection: SelectionArgs,
 
     #[command(flatten)]
     destination: Destination,
@@ -67,77 +92,150 @@ pub(super) struct NewTopicArgs {
     pub(super) without: Without,
 }
 
+/// Where the records of a copy go.
+trait Sink {
+    async fn add(&mut self, portion: &Portion, selection: &Selection) -> Result<(), CliError>;
+    fn omit(&mut self, omission: Omission);
+    /// The records and the bytes of this run.
+    fn written(&self) -> (u64, u64);
+}
+
+impl Sink for Filler {
+    async fn add(&mut self, portion: &Portion, selection: &Selection) -> Result<(), CliError> {
+        self.add_where(portion, |record| selection.has(portion.partition, record)).await
+    }
+
+    fn omit(&mut self, omission: Omission) {
+        match omission {
+            Omission::Deleted { partition, offsets } => self.skip(partition, offsets),
+            other @ Omission::Unsalvaged(_) => unreachable!("a running cluster has no {other:?}"),
+        }
+    }
+
+    fn written(&self) -> (u64, u64) {
+        (self.records, self.bytes)
+    }
+}
+
+struct Copy<'a> {
+    args: &'a CopyArgs,
+    client: Client,
+    target: Client,
+    selection: Selection,
+    report: Transferred,
+}
+
 pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliError> {
-    let chosen = super::settings(args.new.set)?;
+    let chosen = super::settings(args.new.set.clone())?;
     let client = session.client().await?;
-    let target = args.destination.connect(session).await?.unwrap_or_else(|| client.clone());
-    let is_same_cluster = client.cluster_id() == target.cluster_id();
-    if args.from == args.to && is_same_cluster {
+    let target = args.destination.clone().connect(session).await?.unwrap_or_else(|| client.clone());
+    if args.from == args.to && client.cluster_id() == target.cluster_id() && !args.append {
         return Err(CliError::usage("a topic cannot be copied to itself"));
     }
     let source = Source::describe(&client, &args.from).await?;
-    let plan = Plan {
-        topic: args.to.clone(),
-        origin: source.id.clone(),
-        partitions: source.partitions.clone(),
-        settings: source.required_settings(args.new.without)?,
-        chosen,
-        replication_factor: args.new.replication_factor,
+    let selection = Selection::new(&client, &args.from, &source, &args.selection).await?;
+    let verb = if args.append { "appended" } else { "copied" };
+    let report = Transferred::new(verb, &args.from, &args.to, source.partitions.len());
+    let (mut copy, began) =
+        (Copy { args: &args, client, target, selection, report }, Instant::now());
+    let signal = if args.append {
+        copy.append().await?
+    } else {
+        let plan = Plan {
+            topic: args.to.clone(),
+            origin: copy.selection.id.clone(),
+            partitions: copy.selection.ranges.clone(),
+            settings: source.required_settings(args.new.without)?,
+            chosen,
+            replication_factor: args.new.replication_factor,
+        };
+        copy.fill(plan).await?
     };
-    let mut filler = Filler::prepare(&target, plan).await?;
-    let ends = source.partitions.iter().map(|(_, end)| *end);
-    let ranges: Vec<_> = filler.positions().zip(ends).collect();
-    if !args.new.without.schemas {
-        // Within a cluster, the ids in the records mean the same anyway.
-        let scanned = if is_same_cluster { Vec::new() } else { ranges.clone() };
-        let carried = schemas::read(&client, &args.from, scanned).await?;
-        let renaming = Renaming { from: &args.from, to: &args.to };
-        schemas::register(&target.admin(), &carried, renaming).await?;
-    }
-    filler.begin().await?;
-    let began = Instant::now();
-    if let Some(exit) = copy(&client, &args.from, ranges, &mut filler).await? {
-        filler.save().await?;
-        output::note("interrupted; run the same command to resume");
+    if let Some(exit) = signal {
         return Ok(exit);
     }
-    let mut report = Transferred::new("copied", &args.from, &args.to, source.partitions.len());
-    report.resumed = filler.is_resumed();
-    report.records = filler.records;
-    report.bytes = filler.bytes;
-    report.omitted = filler.losses();
-    report.end(began);
-    filler.finish().await?;
-    session.output.print(&report)?;
-    Ok(report.verdict())
+    copy.report.end(began);
+    session.output.print(&copy.report)?;
+    Ok(copy.report.verdict())
 }
 
-/// Returns the exit code if a signal stopped it.
-async fn copy(
-    client: &Client,
-    from: &str,
-    ranges: Vec<(Offset, Offset)>,
-    filler: &mut Filler,
-) -> Result<Option<Exit>, CliError> {
-    let total: u64 = ranges.iter().map(|(next, end)| end.saturating_sub(*next)).sum();
-    let mut origin = Origin::open(client, from, (0..).zip(ranges)).await?;
-    let mut progress = Progress::new(Some(total));
-    let mut stop = Stop::new()?;
-    loop {
-        let items = tokio::select! {
-            items = origin.next() => items?,
-            exit = stop.next() => return Ok(Some(exit)),
-        };
-        let Some(items) = items else { return Ok(None) };
-        for item in items {
-            match item {
-                Item::Portion(portion) => filler.add(&portion).await?,
-                Item::Omission(Omission::Deleted { partition, offsets }) => {
-                    filler.skip(partition, offsets);
-                }
-                Item::Omission(other) => unreachable!("a running cluster has no {other:?}"),
+/// Each method that reads returns the exit code if a signal has stopped it.
+impl Copy<'_> {
+    async fn fill(&mut self, plan: Plan) -> Result<Option<Exit>, CliError> {
+        let mut filler = Filler::prepare(&self.target, plan).await?;
+        let ends = self.selection.ranges.iter().map(|(_, end)| *end);
+        let ranges: Vec<_> = filler.positions().zip(ends).collect();
+        self.carry_schemas(&ranges).await?;
+        filler.begin().await?;
+        if let Some(exit) = self.read(ranges, &mut filler).await? {
+            filler.save().await?;
+            output::note("interrupted; run the same command to resume");
+            return Ok(Some(exit));
+        }
+        self.report.resumed = filler.is_resumed();
+        self.report.records = filler.records;
+        self.report.bytes = filler.bytes;
+        self.report.omitted = filler.losses();
+        filler.finish().await.map(|()| None)
+    }
+
+    async fn append(&mut self) -> Result<Option<Exit>, CliError> {
+        let timestamps = if self.args.new_timestamps { Timestamps::New } else { Timestamps::Kept };
+        let mut appender =
+            Appender::open(&self.target, &self.args.to, &self.selection, timestamps).await?;
+        if self.is_to_another_cluster() {
+            self.carry_schemas(&self.selection.ranges).await?;
+        }
+        match self.read(self.selection.ranges.clone(), &mut appender).await {
+            Ok(None) => appender.commit(&mut self.report).await.map(|()| None),
+            stopped => {
+                appender.abort().await;
+                stopped.inspect(|_| output::note("interrupted; nothing was appended"))
             }
         }
-        progress.update(filler.records, filler.records, filler.bytes);
+    }
+
+    fn is_to_another_cluster(&self) -> bool {
+        self.client.cluster_id() != self.target.cluster_id()
+    }
+
+    async fn carry_schemas(&self, ranges: &[(Offset, Offset)]) -> Result<(), CliError> {
+        let CopyArgs { from, to, new, .. } = self.args;
+        if new.without.schemas {
+            return Ok(());
+        }
+        // Within a cluster, the ids in the records mean the same anyway.
+        let scanned = if self.is_to_another_cluster() { ranges.to_vec() } else { Vec::new() };
+        let carried = schemas::read(&self.client, from, scanned).await?;
+        schemas::register(&self.target.admin(), &carried, Renaming { from, to }).await
+    }
+
+    async fn read(
+        &self,
+        ranges: Vec<(Offset, Offset)>,
+        sink: &mut impl Sink,
+    ) -> Result<Option<Exit>, CliError> {
+        let total: u64 = ranges.iter().map(|(next, end)| end.saturating_sub(*next)).sum();
+        let mut origin = Origin::open(&self.client, &self.args.from, (0..).zip(ranges)).await?;
+        let (mut progress, mut passed) = (Progress::new(Some(total)), 0);
+        let mut stop = Stop::new()?;
+        loop {
+            let items = tokio::select! {
+                items = origin.next() => items?,
+                exit = stop.next() => return Ok(Some(exit)),
+            };
+            let Some(items) = items else { return Ok(None) };
+            for item in items {
+                match item {
+                    Item::Portion(portion) => {
+                        passed += portion.batch.header.next_offset().saturating_sub(portion.from);
+                        sink.add(&portion, &self.selection).await?;
+                    }
+                    Item::Omission(omission) => sink.omit(omission),
+                }
+            }
+            let (records, bytes) = sink.written();
+            progress.update(passed.min(total), records, bytes);
+        }
     }
 }

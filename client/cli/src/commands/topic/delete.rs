@@ -27,7 +27,7 @@ use crate::{
 /// Most topics whose groups are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
 /// The broker may wait for half of it, which is longer than the usual timeout of a transaction.
-const DELETION_TIMEOUT: Duration = Duration::from_mins(3);
+pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Permanently delete topics and all their records
 ///

@@ -13,7 +13,7 @@ use crate::{
 
 const HEADING: &str = "This cannot be undone for the records that the topic has now:";
 
-/// The part of a report that the Helm chart reads.
+/// The part of a report that tells scripts whether the change needs consent.
 #[derive(Serialize)]
 pub(super) struct Effects {
     needs_consent: bool,

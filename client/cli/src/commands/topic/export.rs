@@ -37,6 +37,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// format. If the export is interrupted, run the same command to resume. It exits with 7 if it had to
 /// leave anything out, such as records that were deleted before it could read them.
 ///
+/// Only Tidemark reads that format. For other programs, use `tidemark consume -o csv` or `-o json`.
+///
 /// With --data-dir, the records come from the files of a stopped broker, and no cluster is needed.
 /// Such an export has no topic settings and no schemas.
 #[derive(Debug, Args)]

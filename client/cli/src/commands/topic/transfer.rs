@@ -99,7 +99,7 @@ pub(super) struct Portion {
 }
 
 impl Portion {
-    fn damaged(&self, error: &BatchError) -> CliError {
+    pub(super) fn damaged(&self, error: &BatchError) -> CliError {
         CliError::error(format!("partition {}: {error}", self.partition))
     }
 }

@@ -1,6 +1,6 @@
 //! `tidemark user grant` and `revoke`: change a user's ACLs.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use clap::Args;
 use serde::Serialize;
@@ -70,7 +70,7 @@ pub(crate) struct Allowed {
 }
 
 /// Reads `read topic orders`, as refusals have it.
-pub(super) fn parse_allowed(text: &str) -> Result<Allowed, String> {
+pub(crate) fn parse_allowed(text: &str) -> Result<Allowed, String> {
     let mut words = text.splitn(3, ' ');
     let (operation, kind) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
     let operation = parse_operation(operation)?;
@@ -99,8 +99,25 @@ pub(super) fn parse_operation(text: &str) -> Result<Operation, String> {
 }
 
 impl Allowed {
-    fn rule(&self, user: &str) -> Rule {
+    pub(crate) fn of(rule: &Rule) -> Self {
+        let star = if rule.pattern == Pattern::Prefixed { "*" } else { "" };
+        Self {
+            operation: rule.operation,
+            resource: rule.resource,
+            name: format!("{}{star}", rule.name),
+        }
+    }
+
+    pub(crate) fn rule(&self, user: &str) -> Rule {
         allow(user, self.operation, self.resource, &self.name)
+    }
+}
+
+/// As [`parse_allowed`] reads it.
+impl fmt::Display for Allowed {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {}", self.operation.name(), self.resource.name())?;
+        if self.resource == ResourceKind::Cluster { Ok(()) } else { write!(out, " {}", self.name) }
     }
 }
 
@@ -112,7 +129,7 @@ struct Granted {
 }
 
 #[derive(Serialize)]
-struct Row {
+pub(super) struct Row {
     /// `allow` or `deny`.
     permission: &'static str,
     operation: &'static str,
@@ -120,6 +137,16 @@ struct Row {
     /// A prefix has `*` at its end.
     name: String,
     host: String,
+}
+
+impl Row {
+    pub(super) const HEADINGS: [&str; 5] = ["PERMISSION", "OPERATION", "RESOURCE", "NAME", "FROM"];
+
+    pub(super) fn cells(&self) -> Vec<String> {
+        [self.permission, self.operation, self.resource, &self.name, &self.host]
+            .map(str::to_owned)
+            .into()
+    }
 }
 
 impl From<Rule> for Row {
@@ -131,10 +158,7 @@ impl From<Rule> for Row {
             },
             operation: rule.operation.name(),
             resource: rule.resource.name(),
-            name: match rule.pattern {
-                Pattern::Literal => rule.name,
-                Pattern::Prefixed => format!("{}*", rule.name),
-            },
+            name: Allowed::of(&rule).name,
             host: rule.host,
         }
     }
@@ -148,16 +172,8 @@ impl Report for Granted {
             page.line(&format!("user {} has no ACLs", self.user), Tone::Plain);
             return;
         }
-        let mut rows = Rows::new(&["PERMISSION", "OPERATION", "RESOURCE", "NAME", "FROM"]);
-        for row in &self.rules {
-            rows.push(vec![
-                row.permission.to_owned(),
-                row.operation.to_owned(),
-                row.resource.to_owned(),
-                row.name.clone(),
-                row.host.clone(),
-            ]);
-        }
+        let mut rows = Rows::new(&Row::HEADINGS);
+        self.rules.iter().for_each(|row| rows.push(row.cells()));
         page.table(&rows);
     }
 

@@ -27,8 +27,12 @@ pub(super) async fn refuse(
     if !named.iter().chain(implied).any(is_own) {
         return Ok(());
     }
-    let stored = admin.describe_access(None).await?.rules;
-    find(named, implied, &stored).map_or(Ok(()), |overlap| Err(overlap.error()))
+    check(named, implied, &admin.describe_access(None).await?.rules)
+}
+
+/// Like [`refuse`], beside these ACLs.
+pub(crate) fn check(named: &[Rule], implied: &[Rule], stored: &[Rule]) -> Result<(), CliError> {
+    find(named, implied, stored).map_or(Ok(()), |overlap| Err(overlap.error()))
 }
 
 fn find<'a>(named: &'a [Rule], implied: &'a [Rule], stored: &'a [Rule]) -> Option<Overlap<'a>> {
@@ -50,7 +54,7 @@ fn find<'a>(named: &'a [Rule], implied: &'a [Rule], stored: &'a [Rule]) -> Optio
 }
 
 /// Whether the ACL is for groups or transactional IDs that are named after its user.
-fn is_own(rule: &Rule) -> bool {
+pub(crate) fn is_own(rule: &Rule) -> bool {
     let is_prefix = rule.pattern == Pattern::Prefixed;
     matches!(rule.resource, ResourceKind::Group | ResourceKind::TransactionalId)
         && !is_wildcard(rule)

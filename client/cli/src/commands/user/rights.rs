@@ -52,7 +52,7 @@ impl Rights {
 
     /// What goes with the right to topics: the group and the transactional id of the user's name, and those that begin
     /// with it and a hyphen. So `shop` cannot get in the way of `shopping`.
-    pub(super) fn own(&self, user: &str) -> Vec<Rule> {
+    pub(crate) fn own(&self, user: &str) -> Vec<Rule> {
         let names = [user.to_owned(), format!("{user}-*")];
         let own = self.with_topics().into_iter().flat_map(|(resource, operation)| {
             names.iter().map(move |name| allow(user, operation, resource, name))

@@ -5,8 +5,8 @@ use std::io::{self, BufRead as _, BufReader, IsTerminal, Read, Write};
 
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use tidemark_protocol::{
-    messages::{Mechanism, Verifier},
-    scram::{ITERATIONS_MAX, ITERATIONS_MIN},
+    messages::{Mechanism, UserDescription, Verifier},
+    scram::{self, ITERATIONS_MAX, ITERATIONS_MIN},
 };
 use tidemark_text::{FILE_BYTES_MAX, Mark, Reader};
 use uuid::Uuid;
@@ -34,7 +34,7 @@ pub(crate) struct PasswordSource {
 }
 
 /// A password. Those that people choose are easier to guess, so each guess takes longer.
-pub(super) struct Secret {
+pub(crate) struct Secret {
     pub(super) password: String,
     /// Whether a person has chosen it, and knows it.
     pub(super) is_chosen: bool,
@@ -54,7 +54,7 @@ impl Secret {
         Self::chosen(password, source.allow_short)
     }
 
-    fn chosen(password: String, allows_short: bool) -> Result<Self, CliError> {
+    pub(crate) fn chosen(password: String, allows_short: bool) -> Result<Self, CliError> {
         let is_short = password.chars().count() < CHOSEN_CHARS_MIN;
         if password.is_empty() || (is_short && !allows_short) {
             let message = format!("the password must have at least {CHOSEN_CHARS_MIN} characters");
@@ -74,13 +74,22 @@ impl Secret {
     }
 
     /// What brokers check the password with, for each mechanism.
-    pub(super) fn verifiers(&self, user: &str) -> Vec<(String, Verifier)> {
+    pub(crate) fn verifiers(&self, user: &str) -> Vec<(String, Verifier)> {
         let iterations = if self.is_chosen { ITERATIONS_MAX } else { ITERATIONS_MIN };
         let of = |mechanism| {
             let salt = random_text(SALT_CHARS).into_bytes();
             Verifier::of_password(mechanism, &self.password, salt, iterations)
         };
         Mechanism::ALL.map(|mechanism| (user.to_owned(), of(mechanism))).into()
+    }
+
+    /// Verifiers with the salts and iterations that the user has. `None`: the broker has not told those.
+    pub(super) fn verifiers_like(&self, user: &UserDescription) -> Option<Vec<Verifier>> {
+        let like = |(at, &(mechanism, iterations)): (usize, &(Mechanism, u32))| {
+            let salt = scram::from_text(user.salts.get(at)?)?;
+            Some(Verifier::of_password(mechanism, &self.password, salt, iterations))
+        };
+        user.verifiers.iter().enumerate().map(like).collect()
     }
 }
 

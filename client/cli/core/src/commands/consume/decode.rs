@@ -29,9 +29,9 @@ pub(super) struct DecodeArgs {
 }
 
 impl DecodeArgs {
-    /// Scripts get the stored bytes unless they ask for more.
-    pub(super) fn decoding(&self, client: &Client, is_terminal: bool) -> Option<Decoding> {
-        (self.decode || is_terminal && !self.raw).then(|| Decoding {
+    /// Scripts get the stored bytes unless they ask for more. `is_for_people`: it goes to a terminal, or into a table.
+    pub(super) fn decoding(&self, client: &Client, is_for_people: bool) -> Option<Decoding> {
+        (self.decode || is_for_people && !self.raw).then(|| Decoding {
             decoder: Some(Decoder::new(Schemas::new(CACHE_BYTES), client.admin())),
             is_required: self.decode,
             notes: 0,
@@ -82,6 +82,11 @@ pub(super) struct Decoding {
 }
 
 impl Decoding {
+    /// The fields that other values of the topic may have. `None`: this one has no schema.
+    pub(super) async fn fields_beside(&self, topic: &str, shown: &Shown) -> Option<Vec<String>> {
+        Some(self.decoder.as_ref()?.value_fields(topic, shown.schema_ids[1]?).await)
+    }
+
     pub(super) async fn decode(
         &mut self,
         topic: &Arc<str>,

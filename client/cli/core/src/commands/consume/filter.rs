@@ -11,7 +11,7 @@ use tidemark_protocol::{
 use crate::{exit::CliError, position, session};
 
 #[derive(Debug, Args)]
-pub(super) struct FilterArgs {
+pub struct FilterArgs {
     /// Only records with exactly this key
     #[arg(short, long)]
     key: Option<String>,
@@ -39,6 +39,14 @@ pub(super) struct FilterArgs {
     parts: Vec<Part>,
 }
 
+impl FilterArgs {
+    /// Equal for the same command line. So it lacks the time of `--before`, which may be relative.
+    pub fn identity(&self) -> String {
+        let Self { key, before, grep, ignore_case, regex, parts } = self;
+        format!("{key:?} {} {grep:?} {ignore_case} {regex} {parts:?}", before.is_some())
+    }
+}
+
 fn parse_time(text: &str) -> Result<TimestampMs, String> {
     position::timestamp(text.trim_start_matches('@'), session::now_ms())
         .ok_or_else(|| "expected a time such as 2026-02-14T10:30:00Z or -1h".to_owned())
@@ -55,7 +63,7 @@ enum Part {
 
 /// Decides about each record.
 #[derive(Debug, Default)]
-pub(super) struct Filter {
+pub struct Filter {
     key: Option<Vec<u8>>,
     before_ms: Option<TimestampMs>,
     search: Option<(Needle, Vec<Part>)>,
@@ -77,7 +85,7 @@ impl Needle {
 }
 
 impl Filter {
-    pub(super) fn new(args: &FilterArgs) -> Result<Self, CliError> {
+    pub fn new(args: &FilterArgs) -> Result<Self, CliError> {
         let needle = |text: &String| {
             if !args.ignore_case && !args.regex {
                 return Ok(Needle::Text(Box::new(Finder::new(text).into_owned())));
@@ -97,11 +105,11 @@ impl Filter {
         })
     }
 
-    pub(super) fn passes_all(&self) -> bool {
+    pub fn passes_all(&self) -> bool {
         self.key.is_none() && self.before_ms.is_none() && self.search.is_none()
     }
 
-    pub(super) fn passes(&self, record: &Record) -> bool {
+    pub fn passes(&self, record: &Record) -> bool {
         let has_key = self.key.as_ref().is_none_or(|key| record.key.as_deref() == Some(key));
         let is_earlier = self.before_ms.is_none_or(|before_ms| record.timestamp_ms < before_ms);
         has_key

@@ -216,10 +216,15 @@ impl Printer {
         partition: PartitionIndex,
         record: Record,
     ) -> Result<Shown, CliError> {
-        match &mut self.decoding {
-            Some(decoding) => Box::pin(decoding.decode(topic, partition, record)).await,
-            None => Ok(record.into()),
+        let Some(decoding) = &mut self.decoding else { return Ok(record.into()) };
+        let shown = Box::pin(decoding.decode(topic, partition, record)).await?;
+        if let Style::Csv(rows) = &mut self.style
+            && rows.awaits_fields(topic)
+            && let Some(fields) = Box::pin(decoding.fields_beside(topic, &shown)).await
+        {
+            rows.expect(topic, fields);
         }
+        Ok(shown)
     }
 
     /// Prints a record if it passes the filter.

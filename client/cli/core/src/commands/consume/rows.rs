@@ -1,12 +1,16 @@
 //! `consume -o csv`: prints records as rows, under a header that names the fields of all of them.
 //!
 //! Rows are held back until the columns are settled: at the end of a read that has one, and otherwise
-//! after its first records. A field that appears later ends the read: no row is wider than the header.
+//! after its first records. The header then also names the fields of their schemas. Another field that appears
+//! later ends the read: no row is wider than the header.
 
-use std::io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _};
+use std::{
+    collections::BTreeMap,
+    io::{self, BufReader, BufWriter, Read as _, Seek as _, Write as _},
+};
 
 use tempfile::SpooledTempFile;
-use tidemark_formats::csv::{Row, Table};
+use tidemark_formats::csv::{Columns, Row, RowError, Table};
 use tidemark_protocol::{PartitionIndex, batch::Record};
 
 use crate::{exit::CliError, format::output};
@@ -19,6 +23,10 @@ pub(super) struct Rows {
     /// Whether the first row names the columns.
     headers: bool,
     table: Table,
+    /// With these, no row is held back.
+    chosen: Option<Columns>,
+    /// The fields that the topics' schemas have, by topic.
+    expected: BTreeMap<String, Vec<String>>,
     /// Each row's width, length and text. `None`: the columns are settled.
     held: Option<BufWriter<SpooledTempFile>>,
     held_count: u64,
@@ -34,9 +42,28 @@ pub(super) struct Released {
 }
 
 impl Rows {
-    pub(super) fn new(headers: bool) -> Self {
-        let held = Some(BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX)));
-        Self { headers, table: Table::default(), held, held_count: 0, has_told: false }
+    pub(super) fn new(headers: bool, chosen: Option<Columns>) -> Self {
+        let held = chosen.is_none().then(|| BufWriter::new(SpooledTempFile::new(MEMORY_BYTES_MAX)));
+        let (table, expected) = Default::default();
+        Self { headers, table, chosen, expected, held, held_count: 0, has_told: false }
+    }
+
+    /// Whether the header is still open, and does not have the fields of this topic's schemas yet.
+    pub(super) fn awaits_fields(&self, topic: &str) -> bool {
+        !self.is_settled() && !self.expected.contains_key(topic)
+    }
+
+    pub(super) fn expect(&mut self, topic: &str, fields: Vec<String>) {
+        self.expected.insert(topic.to_owned(), fields);
+    }
+
+    /// Appends the header of the chosen columns, once.
+    fn begin_chosen(&mut self, out: &mut Vec<u8>) -> Option<&Columns> {
+        let chosen = self.chosen.as_ref()?;
+        if std::mem::take(&mut self.headers) {
+            chosen.push_header(out);
+        }
+        Some(chosen)
     }
 
     pub(super) fn is_settled(&self) -> bool {
@@ -59,10 +86,14 @@ impl Rows {
     ) -> Result<(), CliError> {
         let place = || format!("{topic}/{partition} at offset {}", record.offset);
         let known = self.table.columns().len();
-        let row = self.table.row(record).map_err(|why| {
+        let unfit = |why: RowError| {
             CliError::error(format!("{} {why}", place()))
                 .with_hint("print all records with -o json, or some with --offset or --grep")
-        })?;
+        };
+        if let Some(chosen) = self.begin_chosen(out) {
+            return chosen.push_row(topic, partition, record, out).map_err(unfit);
+        }
+        let row = self.table.row(record).map_err(unfit)?;
         let Some(row) = row else {
             if !std::mem::replace(&mut self.has_told, true) {
                 output::note("tombstones (null values) are omitted from CSV");
@@ -77,7 +108,7 @@ impl Rows {
         if let Some(name) = self.table.columns().get(known) {
             let message = format!("{} has the field `{name}`, which the header lacks", place());
             return Err(CliError::error(message).with_hint(
-                "use -o json; with -e, and without --group, --queue and --rate, CSV has every field",
+                "name the fields with --columns; with -e, and without --group, --queue and --rate, CSV has every field",
             ));
         }
         self.table.push_row(&row, out);
@@ -87,10 +118,12 @@ impl Rows {
     /// Settles the columns, appends the header, and returns the rows that follow it. `None`: the columns
     /// are settled already, or no record has come yet.
     pub(super) fn settle(&mut self, out: &mut Vec<u8>) -> Result<Option<Released>, CliError> {
+        self.begin_chosen(out);
         let has_records = self.held_count > 0 || !self.table.columns().is_empty();
         let Some(held) = self.held.take_if(|_| has_records) else { return Ok(None) };
         let mut file = held.into_inner().map_err(|error| spool_error(error.error()))?;
         file.rewind().map_err(|error| spool_error(&error))?;
+        self.expected.values().for_each(|fields| self.table.expect(fields));
         if self.headers {
             self.table.push_header(out);
         }
@@ -145,7 +178,7 @@ mod tests {
     }
 
     fn printed(records: &[Record]) -> Result<String, String> {
-        let (mut rows, mut out) = (Rows::new(true), Vec::new());
+        let (mut rows, mut out) = (Rows::new(true, None), Vec::new());
         for record in records {
             rows.push("orders", 2, record, &mut out).map_err(|error| error.to_string())?;
         }
@@ -192,7 +225,7 @@ mod tests {
 
     #[test]
     fn a_field_that_appears_after_the_header_is_refused() {
-        let mut rows = Rows::new(true);
+        let mut rows = Rows::new(true, None);
         let mut out = Vec::new();
         rows.plan(&record(0, "k", Some(r#"{"a":1}"#)));
         rows.settle(&mut out).unwrap();

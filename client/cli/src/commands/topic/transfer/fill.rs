@@ -208,7 +208,7 @@ impl Filler {
                 Exit::Conflict,
                 format!("topic `{topic}` already exists and is not an unfinished copy of this source"),
             )
-            .with_hint("a finished copy cannot be updated; choose another name, or delete that topic first")
+            .with_hint("a finished copy cannot be updated; choose another name, delete that topic first, or use `tidemark topic copy --append`")
         };
         if known.partitions.len() != count {
             return Err(taken());
@@ -297,13 +297,22 @@ impl Filler {
         &mut self,
         portion: &Portion,
     ) -> Result<(), CliError> {
+        self.add_where(portion, |_| true).await
+    }
+
+    /// Like [`Self::add`], for some of its records. Each run has to choose the same ones.
+    pub(in crate::commands::topic) async fn add_where(
+        &mut self,
+        portion: &Portion,
+        is_chosen: impl Fn(&Record) -> bool,
+    ) -> Result<(), CliError> {
         let damaged = |error| portion.damaged(&error);
         let compression = portion.batch.header.compression();
         let index = portion.partition;
         let first = portion.from.max(self.partitions[index as usize].next);
         for record in portion.batch.iter_records().map_err(damaged)? {
             let record = record.map_err(damaged)?;
-            if record.offset < first {
+            if record.offset < first || !is_chosen(&record) {
                 continue;
             }
             self.oldest_ms = self.oldest_ms.into_iter().chain([record.timestamp_ms]).min();

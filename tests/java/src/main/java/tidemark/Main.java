@@ -25,6 +25,7 @@ public final class Main {
             Map.entry("pipeline", new Pipeline()),
             Map.entry("rack", new Rack()),
             Map.entry("refused", new Refused()),
+            Map.entry("rotation", new Rotation()),
             Map.entry("settings", new Settings()),
             Map.entry("streams", new Streams()),
             Map.entry("tiered", new Tiered()),

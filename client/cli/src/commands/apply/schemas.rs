@@ -1,0 +1,223 @@
+//! Compares the files' schemas with the registry.
+//!
+//! Invariant: a version with an id gets that id and its number, or the plan is refused.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tidemark_client::{Admin, AdminError, ErrorCode};
+use tidemark_protocol::{
+    messages::{RegistryCall, SchemaDefinition, SchemaVersion, VersionFilter},
+    subject::{context_of, qualified, transfer},
+};
+
+use super::{
+    REQUESTS_IN_FLIGHT,
+    change::Change,
+    file::Origin,
+    plan::{Stage, Step},
+    wanted::{Defined, Wanted},
+};
+use crate::{
+    commands::schema::{Entry, all_settings, first_taken},
+    exit::{CliError, Exit},
+};
+
+/// The versions of each subject, by number.
+type Listed = BTreeMap<String, BTreeMap<u32, SchemaVersion>>;
+
+fn step(stage: Stage, change: Change, at: &Origin) -> Step {
+    Step { stage, change, at: Some(at.clone()) }
+}
+
+fn conflict(at: &Origin, why: &str) -> CliError {
+    CliError::new(Exit::Conflict, format!("{at}: {why}"))
+}
+
+/// The steps for the registry, each after those that it refers to.
+pub(super) async fn plan(admin: &Admin, wanted: &Wanted) -> Result<Vec<Step>, CliError> {
+    if wanted.subjects.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut listed = Listed::new();
+    for version in admin
+        .schema_versions(VersionFilter::Prefix { prefix: String::new(), latest_only: false })
+        .await?
+    {
+        listed.entry(version.subject.clone()).or_default().insert(version.version, version);
+    }
+    let (settings, mut steps) = (all_settings(admin).await?, Vec::new());
+    for (name, Defined { value: subject, at }) in &wanted.subjects {
+        let is_unwanted = |version: &&SchemaVersion| {
+            let mut deleted =
+                subject.pinned.iter().map(|it| &it.value.version).filter(|it| it.is_deleted);
+            !version.is_deleted
+                && (subject.is_absent || deleted.any(|it| it.version == version.version))
+        };
+        let existing = listed.get(name).into_iter().flat_map(BTreeMap::values);
+        let versions: Vec<_> = existing.filter(is_unwanted).map(|it| it.version).collect();
+        if !versions.is_empty() {
+            steps.push(step(
+                Stage::Deletions,
+                Change::DeleteSchemas { subject: name.clone(), versions },
+                at,
+            ));
+        }
+        let (before, after) =
+            (settings.get(name).copied().unwrap_or_default().into(), subject.settings);
+        if before != after && !subject.is_absent {
+            steps.push(step(
+                Stage::Schemas,
+                Change::ConfigureSubject { name: name.clone(), before, after },
+                at,
+            ));
+        }
+    }
+    steps.extend(imports(admin, wanted, &listed).await?);
+    steps.extend(registrations(admin, wanted, &listed).await?);
+    Ok(steps)
+}
+
+async fn imports(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Vec<Step>, CliError> {
+    let pinned = wanted.subjects.values().flat_map(|subject| &subject.value.pinned);
+    let pinned: BTreeMap<_, _> = pinned.map(|it| (it.value.key(), it)).collect();
+    let entries: Vec<Entry> = pinned.values().map(|it| it.value.clone()).collect();
+    if let Some(SchemaVersion { subject, version, id, .. }) = first_taken(admin, &entries).await? {
+        let at = &pinned[&(subject.clone(), *version)].at;
+        return Err(conflict(at, &format!("id {id} belongs to another schema in this cluster"))
+            .with_hint("correct the file, or remove `id` and `version` if no record has that id"));
+    }
+    let (mut missing, mut by_id) = (BTreeSet::new(), BTreeMap::new());
+    for (key @ (subject, number), Defined { value: entry, at }) in &pinned {
+        let first =
+            by_id.entry((context_of(subject), entry.version.id)).or_insert(&entry.definition);
+        if first.text != entry.definition.text {
+            return Err(at.error(format!(
+                "another schema in the files has the id {} too",
+                entry.version.id
+            )));
+        }
+        match listed.get(subject).and_then(|versions| versions.get(number)) {
+            Some(existing) if existing.id != entry.version.id => {
+                return Err(conflict(
+                    at,
+                    &format!("version {number} of {subject} has the id {} here", existing.id),
+                ));
+            }
+            Some(existing) if existing.is_deleted && !entry.version.is_deleted => {
+                let why = format!(
+                    "version {number} of {subject} is soft-deleted here, which cannot be undone"
+                );
+                return Err(conflict(at, &why)
+                    .with_hint("mark it `deleted: true`, and add the schema as a new version"));
+            }
+            Some(_) => {}
+            None => drop(missing.insert(key)),
+        }
+    }
+    for Defined { value: entry, at } in missing.iter().map(|key| pinned[*key]) {
+        let is_known = |key: &&(String, u32)| pinned.contains_key(*key) || exists(listed, key);
+        if let Some((subject, number)) = entry.references().iter().find(|key| !is_known(key)) {
+            return Err(at.error(format!(
+                "it refers to version {number} of {subject}, which does not exist"
+            )));
+        }
+    }
+    let ordered =
+        transfer::stages(missing, |key| pinned[key].value.references()).into_iter().flatten();
+    let import =
+        |it: &Defined<Entry>| step(Stage::Schemas, Change::ImportSchema(it.value.clone()), &it.at);
+    Ok(ordered.map(|key| import(pinned[key])).collect())
+}
+
+fn exists(listed: &Listed, (subject, number): &(String, u32)) -> bool {
+    listed.get(subject).is_some_and(|versions| versions.contains_key(number))
+}
+
+fn references<'a>(
+    subject: &'a str,
+    definition: &'a SchemaDefinition,
+) -> impl Iterator<Item = (String, u32)> {
+    definition.references.iter().map(|it| (qualified(context_of(subject), &it.subject), it.version))
+}
+
+/// Whether the subject has this schema as a live version.
+async fn has(
+    admin: &Admin,
+    subject: &str,
+    definition: &SchemaDefinition,
+) -> Result<bool, AdminError> {
+    let (subject, definition) = (subject.to_owned(), definition.clone());
+    match admin
+        .registry(RegistryCall::LookUp { subject, definition, normalize: false, deleted: false })
+        .await
+    {
+        Err(error)
+            if matches!(
+                error.code(),
+                Some(ErrorCode::UnknownSchema | ErrorCode::UnknownSubject)
+            ) =>
+        {
+            Ok(false)
+        }
+        outcome => outcome.map(|_| true),
+    }
+}
+
+async fn registrations(
+    admin: &Admin,
+    wanted: &Wanted,
+    listed: &Listed,
+) -> Result<Vec<Step>, CliError> {
+    let all = wanted
+        .subjects
+        .iter()
+        .flat_map(|(name, it)| it.value.unpinned.iter().map(move |one| (name, one)));
+    let looking =
+        stream::iter(all).map(async |(name, version): (&String, &Defined<SchemaDefinition>)| {
+            let may_exist = listed.contains_key(name)
+                && references(name, &version.value).all(|key| exists(listed, &key));
+            let found = if may_exist { has(admin, name, &version.value).await } else { Ok(false) };
+            let found = found.map_err(|error| CliError::from(error).context(&version.at))?;
+            Ok::<_, CliError>((!found).then_some((name, version)))
+        });
+    let missing: Vec<_> = looking.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
+    // A new version is taken to get the next number of its subject.
+    let (mut numbered, mut last) = (BTreeMap::new(), BTreeMap::new());
+    for (name, version) in missing.into_iter().flatten() {
+        let pinned = wanted.subjects[name].value.pinned.last().map(|it| it.value.version.version);
+        let existing = listed.get(name).and_then(|versions| versions.keys().next_back().copied());
+        let number = last.entry(name).or_insert(pinned.max(existing).unwrap_or(0));
+        *number += 1;
+        numbered.insert((name.clone(), *number), version);
+    }
+    for ((name, _), version) in &numbered {
+        let is_pinned = |(subject, number): &(String, u32)| {
+            let mut pinned =
+                wanted.subjects.get(subject).into_iter().flat_map(|it| &it.value.pinned);
+            pinned.any(|it| it.value.version.version == *number)
+        };
+        let is_known = |key: &(String, u32)| {
+            exists(listed, key) || numbered.contains_key(key) || is_pinned(key)
+        };
+        if let Some((subject, number)) = references(name, &version.value).find(|key| !is_known(key))
+        {
+            return Err(version.at.error(format!(
+                "it refers to version {number} of {subject}, which does not exist"
+            )));
+        }
+    }
+    let earlier = |key @ (name, number): &(String, u32)| {
+        references(name, &numbered[key].value).chain([(name.clone(), number - 1)]).collect()
+    };
+    let ordered = transfer::stages(numbered.keys().collect(), earlier).into_iter().flatten();
+    let register = |key: &(String, u32)| {
+        let Defined { value, at } = numbered[key];
+        step(
+            Stage::Schemas,
+            Change::RegisterSchema { subject: key.0.clone(), definition: value.clone() },
+            at,
+        )
+    };
+    Ok(ordered.map(register).collect())
+}

@@ -1,0 +1,68 @@
+//! Parts of a topic are copied, appended and printed as tables.
+
+use anyhow::Result;
+use serde_json::json;
+use tidemark_tests::rigs::bucket::{done, run};
+
+use super::{bench, lines, numbers};
+
+#[test]
+fn a_copy_takes_a_range_and_a_filter() -> Result<()> {
+    let bench = bench()?;
+    let cli = &bench.cli;
+    numbers(cli, "orders", 40);
+    done(cli, "topic copy orders part --offset 10:30 --grep 2");
+    assert_eq!(done(cli, "consume part -e").text(), lines([12].into_iter().chain(20..30)));
+    run(cli, "topic copy orders part --offset 0:5").exits(4);
+    Ok(())
+}
+
+#[test]
+fn a_replay_appends_to_an_existing_topic_and_to_its_own() -> Result<()> {
+    let bench = bench()?;
+    let cli = &bench.cli;
+    numbers(cli, "orders", 10);
+    numbers(cli, "retry", 2);
+    done(cli, "topic copy orders retry --offset 7 --append");
+    assert_eq!(done(cli, "consume retry -e").text(), lines([0, 1, 7, 8, 9]));
+    done(cli, "topic copy retry retry --append");
+    assert_eq!(done(cli, "consume retry -e").text(), lines([0, 1, 7, 8, 9]).repeat(2));
+    run(cli, "topic copy orders missing --append").exits(3);
+    Ok(())
+}
+
+#[test]
+fn nothing_is_appended_that_retention_would_delete_at_once() -> Result<()> {
+    let bench = bench()?;
+    let cli = &bench.cli;
+    done(cli, "topic create archive -p 1 --set retention_ms=unlimited");
+    done(cli, "topic create retry -p 1");
+    let records = lines([json!({"value": "new"}), json!({"value": "old", "timestamp_ms": 1_000})]);
+    cli.pipe(&["produce", "archive", "--json"], records.as_bytes()).exits(0);
+    run(cli, "topic copy archive retry --append").exits(4).says(&["--new-timestamps"]);
+    assert_eq!(done(cli, "consume retry -e").text(), "");
+    done(cli, "topic copy archive retry --append --new-timestamps");
+    assert_eq!(done(cli, "consume retry -e").text(), "new\nold\n");
+    Ok(())
+}
+
+#[test]
+fn columns_are_chosen_or_come_from_the_schema() -> Result<()> {
+    let bench = bench()?;
+    let (cli, dir) = (&bench.cli, tempfile::tempdir()?);
+    let schema = dir.path().join("order.json");
+    let properties = json!({"id": {"type": "integer"}, "coupon": {"type": "string"}});
+    std::fs::write(&schema, json!({"type": "object", "properties": properties}).to_string())?;
+    done(cli, "topic create orders -p 1");
+    done(cli, &format!("schema register orders-value {} --type json", schema.display()));
+    let produce = ["produce", "orders", "--key", "k", "--schema", "orders-value"];
+    cli.pipe(&produce, br#"{"id":1}"#).exits(0);
+    let header = done(cli, "consume orders -o csv --group g --offset start -n 1").text().to_owned();
+    assert!(header.lines().next().is_some_and(|line| line.contains("coupon")), "{header}");
+    cli.pipe(&produce, br#"{"id":2,"coupon":"=A1"}"#).exits(0);
+    let table = done(cli, "consume orders -e -o csv --columns @offset,@key,coupon")
+        .text()
+        .replace('\r', "");
+    assert_eq!(table, "offset,key,coupon\n0,k,\n1,k,'=A1\n");
+    Ok(())
+}
