@@ -68,9 +68,15 @@ class Chart(unittest.TestCase):
         resources = render(topics=topics, confirmTopicChanges="delete-0123abcd+delete-4567cdef")
         [guard] = [job for name, job in jobs(resources).items() if "guard" in name]
         variables = guard["spec"]["template"]["spec"]["containers"][0]["env"]
-        calls = [one["value"] for one in variables if one["name"].startswith("topic_call_")]
-        self.assertEqual(calls, ["topic a.b '' ''", "topic orders '3' '' '--set=retention_ms=1d'"])
-        self.assertEqual(calls, resources["ConfigMap/shop-tidemark-provisioning"]["data"]["plan"].splitlines())
+        lines = [one["value"] for one in variables if one["name"].startswith("topic_definition_")]
+        self.assertEqual(list(yaml.safe_load_all("\n".join(lines))), [{"topics": {name: topics[name]}} for name in sorted(topics)])
+        self.assertEqual(["{}", *lines], resources["ConfigMap/shop-tidemark-provisioning"]["data"]["plan"].splitlines())
+
+    def test_users_are_defined_without_their_secrets(self) -> None:
+        resources = render(users={"app": {"consume": ["orders*"], "existingSecret": "app"}})
+        documents = yaml.safe_load_all(resources["ConfigMap/shop-tidemark-provisioning"]["data"]["access"])
+        app = {"consume": ["orders*"], "password": {"file": "/etc/tidemark/passwords/app"}}
+        self.assertEqual(list(documents), [{}, {"users": {"app": app}}])
 
     def test_controllers(self) -> None:
         for replicas, controllers, expected in ((1, "auto", 1), (2, "auto", 1), (6, "auto", 3), (6, 5, 5)):

@@ -124,7 +124,8 @@ fn a_unit_that_can_mean_months_is_refused_everywhere() -> Result<()> {
 /// Runs a Job's script as the chart composes it, with `dir` in place of its volumes.
 fn run_job(name: &str, dir: &Path, variables: &[(&str, &str)]) -> Result<Output> {
     let script = ["consent", name].map(|it| read(&format!("deploy/helm/tidemark/scripts/{it}.sh")));
-    let script = script.concat().replace("/etc/tidemark", &dir.to_string_lossy());
+    let script =
+        script.concat().replace("/tmp/", "./").replace("/etc/tidemark", &dir.to_string_lossy());
     let mut bash = isolated("bash");
     bash.args(["-c", &script]).current_dir(dir).envs(variables.iter().copied());
     let cli = program("tidemark");
@@ -132,7 +133,7 @@ fn run_job(name: &str, dir: &Path, variables: &[(&str, &str)]) -> Result<Output>
     bash.env("PATH", format!("{}:/usr/bin:/bin", programs.display()));
     bash.envs(["BROKER_COUNT", "CONTROLLER_COUNT", "CHECKSUM"].map(|name| (name, "1")));
     bash.envs(["NAME", "NAMESPACE", "BALANCE"].map(|name| (name, "test")));
-    Ok(bash.env("CONTROLLERS", "").output()?)
+    Ok(bash.envs([("CONTROLLERS", ""), ("USERS", "")]).output()?)
 }
 
 /// The code with which a refusal says to set this value.
@@ -150,10 +151,14 @@ fn the_chart_deletes_records_only_with_the_code_of_that_change() -> Result<()> {
     let cli = &bench.cli;
     create_aged(cli, "orders", "retention_ms=30d")?;
     create_aged(cli, "carts", "cleanup_policy=compact")?;
-    let calls =
-        ["topic orders '1' '' '--set=retention_ms=9d'", "topic carts '2' ''", "topic new '' ''"];
+    done(cli, "topic create inheriting");
+    let lines = [
+        "--- {topics: {orders: {partitions: 1, settings: {retention_ms: 9d}}}}",
+        "--- {topics: {carts: {partitions: 2}}}",
+        "--- {topics: {new: {}}}",
+    ];
     let dir = tempfile::tempdir()?;
-    for (volume, plan) in [("previous", String::new()), ("provisioning", calls.join("\n"))] {
+    for (volume, plan) in [("previous", String::new()), ("provisioning", lines.join("\n"))] {
         let volume = dir.path().join(volume);
         fs::create_dir(&volume)?;
         fs::write(volume.join("plan"), plan)?;
@@ -163,9 +168,9 @@ fn the_chart_deletes_records_only_with_the_code_of_that_change() -> Result<()> {
     let job = |name: &str, topic_codes: &str, defaults: &str, defaults_code: &str| {
         let variables = [
             ("TIDEMARK_BROKERS", address.as_str()),
-            ("topic_call_0", calls[0]),
-            ("topic_call_1", calls[1]),
-            ("topic_call_2", calls[2]),
+            ("topic_definition_0", lines[0]),
+            ("topic_definition_1", lines[1]),
+            ("topic_definition_2", lines[2]),
             ("CONFIRMED_TOPIC_CHANGES", topic_codes),
             ("TOPIC_DEFAULTS", defaults),
             ("CONFIRMATION", defaults_code),
@@ -183,7 +188,7 @@ fn the_chart_deletes_records_only_with_the_code_of_that_change() -> Result<()> {
 
     let shorter = "retention_ms=1d";
     let defaults_code = code(&job("guard", &codes, shorter, "")?, "confirmTopicDefaults")?;
-    let has_default = || done(cli, "cluster defaults").text().contains("86400000");
+    let has_default = || done(cli, "cluster defaults -o json").text().contains("86400000");
     assert!(!job("guard", "", shorter, &defaults_code)?.status.success());
     assert!(!has_default(), "a refusal changes nothing");
     for name in ["guard", "provision", "provision"] {
@@ -195,7 +200,10 @@ fn the_chart_deletes_records_only_with_the_code_of_that_change() -> Result<()> {
     assert_eq!(partitions(), 2);
 
     create_aged(cli, "later", "retention_ms=30d")?;
-    fs::write(dir.path().join("provisioning/plan"), "topic later '' '' '--set=retention_ms=9d'")?;
+    fs::write(
+        dir.path().join("provisioning/plan"),
+        "topics: {later: {settings: {retention_ms: 9d}}}",
+    )?;
     assert_ne!(code(&job("provision", &codes, "", "")?, "confirmTopicChanges")?, codes);
     Ok(())
 }

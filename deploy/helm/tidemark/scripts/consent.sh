@@ -1,34 +1,18 @@
 #!/bin/bash
-# Consent to changes of topics, for guard.sh and provision.sh. The command line decides which changes need it.
+# Consent to changes of topics, for guard.sh and provision.sh. `tidemark apply` decides which changes need it.
 
-# Prints the code that confirms `tidemark topic ARGUMENT...`, or nothing if that needs no consent. Fails as the command would.
 # A code covers the old and new values, so it confirms no other change, although `--reuse-values` repeats it.
-consent_code() {
-  local preview digest
-  preview=$(tidemark topic "$@" --dry-run -o json) || return
-  [[ $preview =~ \"needs_consent\":\ *true ]] || return 0
-  digest=$(sha256sum <<< "$preview")
-  echo "delete-${digest:0:8}"
+apply_topics() {
+  tidemark apply --merge-topics --confirm "$CONFIRMED_TOPIC_CHANGES" "$@"
 }
 
-# The codes of all changes that need consent, joined by `+`, and whether one is not confirmed.
-codes=''
-lacks_consent=0
-
-# is_confirmed CODE ARGUMENT...: succeeds if the values have the code. Otherwise shows the change.
-is_confirmed() {
-  local code=$1
-  shift
-  codes+=${codes:++}$code
-  [[ $CONFIRMED_TOPIC_CHANGES != *"$code"* ]] || return 0
-  lacks_consent=1
-  echo "not confirmed: tidemark topic $*"
-  tidemark topic "$@" --dry-run
-  return 1
-}
-
+# Fails, and shows the changes, if the definitions in the file $1 need a code that the values lack.
+# Definitions that cannot be planned pass, because `apply` refuses them by itself.
 require_consent() {
-  ((lacks_consent)) || return 0
-  echo "these changes of \`topics\` affect existing records; to apply them anyway, install or upgrade with \`--set confirmTopicChanges=$codes\`"
+  local plan
+  plan=$(apply_topics "$1" --dry-run -o json 2> /dev/null) || true
+  [[ $plan =~ \"confirmation\":\ *\"([^\"]*)\",[[:space:]]*\"needs_consent\":\ *true ]] || return 0
+  apply_topics "$1" --dry-run | sed 's/; consent with --confirm .*//' || true
+  echo "these changes of \`topics\` affect existing records; to apply them anyway, install or upgrade with \`--set confirmTopicChanges=${BASH_REMATCH[1]}\`"
   return 1
 }

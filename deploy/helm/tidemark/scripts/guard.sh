@@ -57,33 +57,17 @@ check_topic_defaults() {
   return 1
 }
 
-# A change that cannot be previewed passes, for example that of a new topic. provision.sh checks again before it makes one.
-check_topic_change() {
-  local code
-  code=$(consent_code "$@" 2> /dev/null) || return 0
-  [[ -z $code ]] || is_confirmed "$code" "$@" || true
-}
-
-# As in provision.sh.
-topic() {
-  local topic=$1 partitions=$2
-  shift 3
-  [[ -z $partitions ]] || check_topic_change add-partitions "$topic" --total "$partitions"
-  (($# == 0)) || check_topic_change alter "$topic" "$@"
-}
-
+# provision.sh checks again before it changes a topic.
 check_topics() {
-  local variable calls=() call
+  local variable definitions=()
   [[ -f $previous/plan ]] || return 0
-  # Each of these variables is a call of `topic`, rendered from the values.
-  for variable in "${!topic_call_@}"; do
-    grep -qxF "${!variable}" "$previous/plan" || calls+=("${!variable}")
+  # Each of these variables is a line of the new plan.
+  for variable in "${!topic_definition_@}"; do
+    grep -qxF -e "${!variable}" "$previous/plan" || definitions+=("${!variable}")
   done
-  [[ ${#calls[@]} != 0 ]] && tidemark broker list &> /dev/null || return 0
-  for call in "${calls[@]}"; do
-    eval "$call"
-  done
-  require_consent
+  [[ ${#definitions[@]} != 0 ]] && tidemark broker list &> /dev/null || return 0
+  printf '%s\n' "${definitions[@]}" > /tmp/topics.yaml
+  require_consent /tmp/topics.yaml
 }
 
 refuse_controller() {

@@ -57,33 +57,6 @@ update_brokers() {
   fi
 }
 
-# Runs `tidemark topic ARGUMENT...`, unless that needs a consent which the values lack.
-change_topic() {
-  local code
-  code=$(consent_code "$@") || return
-  if [[ -z $code ]]; then
-    tidemark topic "$@"
-  elif is_confirmed "$code" "$@"; then
-    tidemark topic "$@" --yes
-  fi
-}
-
-# topic NAME PARTITIONS REPLICATION_FACTOR [--set=NAME=VALUE...]; the numbers may be empty.
-topic() {
-  local name=$1 partitions=$2 factor=$3 output
-  shift 3
-  tidemark topic create "$name" --if-not-exists ${partitions:+"--partitions=$partitions"} ${factor:+"--replication-factor=$factor"} "$@"
-  if [[ -n $partitions ]]; then
-    if output=$(tidemark topic add-partitions "$name" --total "$partitions" --dry-run 2>&1); then
-      change_topic add-partitions "$name" --total "$partitions"
-    else
-      # Exit code 4: the topic has enough partitions.
-      (($? == 4)) || { echo "$output"; return 1; }
-    fi
-  fi
-  (($# == 0)) || change_topic alter "$name" "$@"
-}
-
 # Succeeds if user $1 can authenticate with the password in the file $2.
 password_is_current() {
   local password
@@ -96,38 +69,29 @@ password_is_current() {
   tidemark --login /tmp/login.toml broker list &> /dev/null
 }
 
-# user NAME ACL...
-user() {
-  local name=$1 password=/etc/tidemark/passwords/$1 acl acls
-  shift
-  listed[$name]=1
-  if [[ ! -f $password ]]; then
-    echo "the Secret of user $name has been deleted; run \`helm upgrade\` to generate a new password"
-    exit 2
-  elif ! grep -qxF "$name" <<< "$users"; then
-    tidemark user create "$name" --password < "$password"
-  elif ! password_is_current "$name" "$password"; then
-    # Only if it changed, because this disconnects the user's clients.
-    tidemark user password "$name" --password < "$password"
-  fi
-  acls=$(tidemark user grant "$name" -o name "${@/#/--allow=}")
-  while read -r acl; do
-    acl=${acl/% cluster kafka-cluster/ cluster}
-    if ! grep -qxF "$acl" <<< "$(printf '%s\n' "$@")"; then
-      tidemark user revoke "$name" --allow "$acl" > /dev/null
-      echo "revoked '$acl' from user $name"
+# `tidemark apply` leaves the passwords of existing users alone.
+update_passwords() {
+  local name password existing
+  existing=$(tidemark user list -o name)
+  for name in $USERS; do
+    password=/etc/tidemark/passwords/$name
+    if [[ ! -f $password ]]; then
+      echo "the Secret of user $name has been deleted; run \`helm upgrade\` to generate a new password"
+      exit 2
+    elif grep -qxF "$name" <<< "$existing" && ! password_is_current "$name" "$password"; then
+      # Only if it changed, because this disconnects the user's clients.
+      tidemark user password "$name" --password < "$password"
     fi
-  done <<< "$acls"
+  done
 }
 
-delete_former_users() {
-  local name output managed=''
+# The scope has every user that the values have ever listed, so those that they no longer list are deleted.
+apply_users() {
+  local managed='' names
   [[ ! -f $provisioning/managed ]] || managed=$(< "$provisioning/managed")
-  for name in $managed; do
-    [[ -z ${listed[$name]:-} ]] || continue
-    # Also without a password, since a restore can bring back its ACLs alone. Exit code 3: nothing is left of it.
-    output=$(tidemark user delete "$name" --yes 2>&1) || (($? == 3)) || { echo "$output"; return 1; }
-  done
+  read -r -a names <<< "$USERS $managed"
+  [[ ${#names[@]} != 0 ]] || return 0
+  echo "scope: {users: [$(printf '"%s",' "${names[@]}")]}" | tidemark apply "$provisioning/access" - --prune --yes
 }
 
 shopt -s nullglob
@@ -137,10 +101,13 @@ await brokers_are_settled
 echo "waiting for the votes of the controllers"
 await controllers_vote
 update_brokers
-users=$(tidemark user list -o name)
-declare -A listed
-# Calls of `topic` and `user`, rendered from the values.
-# shellcheck source=/dev/null
-source "$provisioning/plan"
-delete_former_users
-require_consent || exit 2
+status=0
+if require_consent "$provisioning/plan"; then
+  apply_topics "$provisioning/plan" || status=$?
+else
+  status=2
+fi
+# Also after a refusal of the topics, so that a removed user loses its access.
+update_passwords
+apply_users
+exit "$status"

@@ -81,15 +81,12 @@ labels:
 {{- toJson $flags -}}
 {{- end -}}
 
-{{- define "tidemark.shellQuote" -}}
-'{{ replace "'" "'\\''" . }}'
-{{- end -}}
-
-{{/* The call of the scripts' function `topic` for a name and its entry in `topics`. */}}
-{{- define "tidemark.topicCall" -}}
-{{- $topic := last . -}}
-topic {{ first . }} '{{ with $topic.partitions }}{{ int . }}{{ end }}' '{{ with $topic.replicationFactor }}{{ int . }}{{ end }}'
-{{- range $key, $value := $topic.settings }} {{ printf "--set=%s=%s" $key (include "tidemark.value" $value) | include "tidemark.shellQuote" }}{{ end }}
+{{/* A YAML document for `tidemark apply`, in one line. Takes a name and its entry in `topics`. */}}
+{{- define "tidemark.topicDefinition" -}}
+{{- $topic := last . | default dict -}}
+{{- $definition := pick $topic "partitions" "settings" -}}
+{{- with $topic.replicationFactor }}{{ $_ := set $definition "replication_factor" . }}{{ end -}}
+--- {{ dict "topics" (dict (first .) $definition) | toJson }}
 {{- end -}}
 
 {{/* A container's command that runs scripts of the chart, as one. Kubernetes expands `$(NAME)` in it unless the `$` is doubled. */}}

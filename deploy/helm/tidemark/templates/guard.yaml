@@ -23,8 +23,8 @@
             - {name: CONFIRMATION, value: {{ .Values.confirmTopicDefaults | default "" | quote }}}
             - {name: CONFIRMED_TOPIC_CHANGES, value: {{ .Values.confirmTopicChanges | default "" | quote }}}
             {{- range $index, $topic := keys (.Values.topics | default dict) | sortAlpha }}
-            {{- $call := include "tidemark.topicCall" (list $topic (get $.Values.topics $topic)) }}
-            - {name: topic_call_{{ $index }}, value: {{ $call | replace "$" "$$" | quote }}}
+            {{- $definition := include "tidemark.topicDefinition" (list $topic (get $.Values.topics $topic)) }}
+            - {name: topic_definition_{{ $index }}, value: {{ $definition | replace "$" "$$" | quote }}}
             {{- end }}
           {{- include "tidemark.script" (list . "consent.sh" "guard.sh") | nindent 10 }}
           args: {{ toJson $flags }}

@@ -17,21 +17,18 @@ data:
   topicDefaults: {{ include "tidemark.topicDefaults" . | quote }}
   keptInRevision: "{{ range $suffix, $kind := $kept }}{{ if include "tidemark.isInRevision" (list $ $kind $suffix) }}{{ $suffix }} {{ end }}{{ end }}"
   checksum: {{ quote $checksum }}
-  # Calls of the functions in scripts/provision.sh.
+  # Files for `tidemark apply`. The guard compares the topics line by line.
   plan: |
+    {}
     {{- range $topicName, $topic := .Values.topics }}
-    {{ include "tidemark.topicCall" (list $topicName $topic) }}
+    {{ include "tidemark.topicDefinition" (list $topicName $topic) }}
     {{- end }}
+  access: |
+    {}
     {{- range $userName, $user := $users }}
-    {{- /* The ACLs that the flags of `tidemark user grant` stand for. */}}
-    {{- $acls := $user.allow | default list }}
-    {{- $own := list $userName (printf "%s-*" $userName) }}
-    {{- $grants := dict "write topic" $user.produce "read topic" $user.consume "read group" ($user.groups | default list) }}
-    {{- if $user.produce }}{{ $_ := set $grants "write transactional-id" $own }}{{ end }}
-    {{- if $user.consume }}{{ $_ := set $grants "read group" (concat (get $grants "read group") $own) }}{{ end }}
-    {{- range $grant, $names := $grants }}{{ range $names }}{{ $acls = append $acls (printf "%s %s" $grant .) }}{{ end }}{{ end }}
-    {{- if $user.admin }}{{ $acls = concat $acls (list "all cluster" "all topic *" "all group *" "all transactional-id *") }}{{ end }}
-    user {{ $userName }}{{ range uniq $acls }} {{ include "tidemark.shellQuote" . }}{{ end }}
+    {{- $definition := pick $user "produce" "consume" "groups" "allow" "admin" }}
+    {{- $_ := set $definition "password" (dict "file" (printf "/etc/tidemark/passwords/%s" $userName)) }}
+    --- {{ dict "users" (dict $userName $definition) | toJson }}
     {{- end }}
 ---
 {{ include "tidemark.job" (list . "provision" "post-install,post-upgrade,post-rollback") }}
@@ -42,6 +39,7 @@ data:
             - {name: BROKER_COUNT, value: "{{ int .Values.replicas }}"}
             - {name: CONTROLLERS, value: {{ include "tidemark.controllers" . | quote }}}
             - {name: CHECKSUM, value: {{ quote $checksum }}}
+            - {name: USERS, value: {{ keys $users | sortAlpha | join " " | quote }}}
             - {name: BALANCE, value: {{ quote .Values.balanceNewBrokers }}}
             - {name: CONFIRMED_TOPIC_CHANGES, value: {{ .Values.confirmTopicChanges | default "" | quote }}}
           {{- include "tidemark.script" (list . "consent.sh" "provision.sh") | nindent 10 }}
