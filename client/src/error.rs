@@ -26,7 +26,7 @@ pub enum ConnectError {
     #[error("cannot resolve {address}: {source}; check the host name and DNS")]
     Resolve { address: Arc<str>, source: Arc<io::Error> },
     /// The operating system could not connect, or the other side closed the connection at once.
-    #[error("cannot connect to {address}: {source}; is tidemarkd running there?")]
+    #[error("cannot connect to {address}: {source}; {}", likely_cause(source))]
     Refused { address: Arc<str>, source: Arc<io::Error> },
     /// See [`ClientConfig::connect_timeout`](crate::ClientConfig::connect_timeout).
     #[error("{address} did not accept a connection within {} ms", after.as_micros().div_ceil(1_000))]
@@ -73,6 +73,20 @@ pub enum ConnectError {
     /// The cluster has no broker with this id.
     #[error("broker {broker} is not in the cluster's metadata")]
     UnknownBroker { broker: BrokerId },
+}
+
+fn likely_cause(error: &io::Error) -> &'static str {
+    if was_accepted(error) {
+        "the broker may be stopping, or have reached its `max_connections`"
+    } else {
+        "is tidemarkd running there?"
+    }
+}
+
+/// Whether the peer has ended a connection that it had accepted.
+fn was_accepted(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
 }
 
 impl ConnectError {

@@ -6,6 +6,7 @@ use std::{
 };
 
 use anyhow::{Context as _, Result};
+use tidemark_client::{Client, ClientConfig, TransactionalConfig};
 use tidemark_tests::{cli::Cli, isolation::isolated, process::BrokerConfig};
 
 fn with_a_terminal(cli: &Cli, arguments: &[&str]) -> Result<Command> {
@@ -66,6 +67,11 @@ fn text_of_users_stays_text_on_a_terminal_and_in_a_spreadsheet() -> Result<()> {
     for group in [clear, formula] {
         cli.done(&["consume", "t", "--group", group, "-e"]);
     }
+    tokio::runtime::Runtime::new()?.block_on(async {
+        let client = Client::connect(ClientConfig::new(broker.address())).await?;
+        client.transactional_producer(TransactionalConfig::new(clear)).await?;
+        anyhow::Ok(())
+    })?;
     let commands = [
         &["consume", "t", "-e"][..],
         &["consume", "t", "-e", "-f", "%k %v %h\\n"],
@@ -76,6 +82,9 @@ fn text_of_users_stays_text_on_a_terminal_and_in_a_spreadsheet() -> Result<()> {
         &["group", "list", "-o", "yaml"],
         &["group", "describe", clear],
         &["group", "lag", clear, "-o", "json"],
+        &["txn", "list"],
+        &["txn", "list", "-o", "name"],
+        &["txn", "describe", clear],
     ];
     for command in commands {
         let printed = on_a_terminal(cli, command)?;

@@ -68,6 +68,20 @@ fn numbers(cli: &Cli, topic: &str, count: u32) {
 // ---- Exit codes and what to do next -------------------------------------------------------------------------------------
 
 #[test]
+fn a_broker_at_its_limit_of_connections_is_not_said_to_be_down() -> Result<()> {
+    let bench = bench_with(|config| config.flag("max-connections", "4"))?;
+    let runtime = tokio::runtime::Runtime::new()?;
+    let connect = |_| {
+        let config = tidemark_client::ClientConfig::new(bench.broker.address());
+        runtime.block_on(tidemark_client::Client::connect(config)).ok()
+    };
+    let clients: Vec<_> = (0..100).map_while(connect).collect();
+    bench.cli.run(&["topic", "list"]).exits(1).says(&["max_connections"]);
+    drop(clients);
+    Ok(())
+}
+
+#[test]
 fn a_missing_resource_is_exit_code_3_with_the_nearest_name() -> Result<()> {
     let Bench { cli, .. } = &bench()?;
     cli.done(&["topic", "create", "orders", "payments"]);

@@ -34,6 +34,7 @@ enum Scene {
 
 /// The commands that can need consent, with arguments for such a case. The scene supplies `?`.
 const ASKING: &[(Scene, &str, &str)] = &[
+    (Scene::InUse, "apply", "?"),
     (Scene::InUse, "cluster defaults", "--set retention_ms=1s"),
     (Scene::InUse, "cluster enforce-access", "--anyway"),
     (Scene::InUse, "group delete", "billing"),
@@ -71,14 +72,14 @@ const ASKING_ON_A_TERMINAL: &[&str] = &["mirror start"];
 /// These delete no records, and widen access only as far as their arguments say.
 const NEVER_ASKING: &str = "access, audit, bench consume, bench e2e, bench produce, broker describe, \
     broker list, broker undrain, bucket check, bucket list, bucket status, bucket verify, cluster access, \
-    cluster add-controller, cluster balancer, cluster health, cluster info, cluster quorum, cluster secure, \
+    cluster add-controller, cluster balancer, cluster export, cluster health, cluster info, cluster quorum, cluster secure, \
     completion, consume, group alter, group describe, group history, group lag, group list, group records, \
     mirror accept, mirror alter, mirror check, mirror status, mirror verify, partition describe, \
     partition list, partition transfer-leader, produce, profile list, profile remove, profile set, \
     profile use, quota delete, quota list, quota set, schema check, schema config, schema export, \
     schema import, schema list, schema register, schema show, topic copy, topic create, topic describe, \
     topic export, topic import, topic list, topic restore, txn describe, txn list, up, user can, \
-    user create, user grant, user list, user password, user revoke, version";
+    user create, user describe, user grant, user list, user password, user revoke, version";
 
 /// Adds the commands below `parent` to one of the sets, by whether their help offers `--yes`.
 fn sort_commands(parent: &str, asking: &mut BTreeSet<String>, others: &mut BTreeSet<String>) {
@@ -156,7 +157,9 @@ fn no_record_offset_schema_or_user_goes_without_consent() -> Result<()> {
             "schema list",
             "user list",
         ];
-        walk(cluster, Scene::InUse, &views)?;
+        let file = tempfile::NamedTempFile::new()?;
+        fs::write(&file, "topics: {orders: {absent: true}}")?;
+        walk_with(cluster, Scene::InUse, &views, &file.path().to_string_lossy())?;
         assert_eq!(done(cli, "access -o json").json()["enforced"], false);
         assert_eq!(done(cli, "consume orders --group billing -e").text(), records(4..10));
         assert_eq!(done(cli, "consume orders --queue jobs -e").text(), records(1..10));

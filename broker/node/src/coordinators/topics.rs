@@ -109,6 +109,8 @@ pub fn required_instead(setting: &str, value: Option<&str>) -> Option<String> {
     (value != Some(&required)).then_some(required)
 }
 
+const REMOTE_STORAGE: &str = "remote.storage.enable";
+
 /// The commands that correct such settings, which releases up to 0.4.0 have accepted.
 pub fn corrections(image: &Image) -> Vec<String> {
     let mut commands = Vec::new();
@@ -118,7 +120,10 @@ pub fn corrections(image: &Image) -> Vec<String> {
         for name in ["cleanup_policy", "copy_to_bucket", "max_batch_bytes"] {
             let stored = topic.given.get(name).or(derived.get(name));
             if let Some(value) = required_instead(name, stored.map(String::as_str)) {
-                commands.push(format!("tidemark topic alter {} --set {name}={value}", topic.name));
+                // A topic that is compacted cannot be tiered.
+                let is_tiered = topic.given.get(REMOTE_STORAGE).is_some_and(|it| it == "true");
+                let unset = if is_tiered { format!(" --unset {REMOTE_STORAGE}") } else { String::new() };
+                commands.push(format!("tidemark topic alter {} --set {name}={value}{unset}", topic.name));
             }
         }
     }
@@ -144,8 +149,12 @@ mod tests {
     use super::*;
 
     fn image_with(name: &str, value: &str) -> Image {
+        image_with_all(&[(name, value)])
+    }
+
+    fn image_with_all(stored: &[(&str, &str)]) -> Image {
         let mut given = settings(REPLICAS);
-        given.insert(name.to_owned(), value.to_owned());
+        given.extend(stored.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())));
         let created = Record::TopicCreated {
             id: TopicId([1; 16]),
             name: GROUPS.to_owned(),
@@ -169,6 +178,13 @@ mod tests {
             assert_eq!((config.retention_ms, config.retention_bytes), (None, None));
             assert_eq!(Image::from_snapshot(&image.to_snapshot()).unwrap(), image);
         }
+    }
+
+    #[test]
+    fn the_correction_of_a_tiered_topic_ends_its_tiering() {
+        let image = image_with_all(&[("cleanup_policy", "delete"), (REMOTE_STORAGE, "true")]);
+        let command = format!("tidemark topic alter {GROUPS} --set cleanup_policy=compact --unset {REMOTE_STORAGE}");
+        assert_eq!(corrections(&image), [command]);
     }
 
     #[test]
