@@ -311,8 +311,11 @@ impl CheckRightRequest {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CheckRightResponse {
     pub is_allowed: bool,
+    /// As in [`DescribeAccessResponse`].
+    #[serde(default)]
+    pub caller: Option<String>,
 }

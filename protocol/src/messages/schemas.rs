@@ -112,6 +112,18 @@ impl RegistrySettings {
             mode: self.mode.or(parent.mode),
         }
     }
+
+    /// What applies to a scope, with its compatibility and its mode. `own` has the settings that each scope sets.
+    pub fn effective(scope: &str, own: impl Fn(&str) -> Self) -> Self {
+        let chain = [scope, crate::subject::context_of(scope), ""].map(own);
+        let mut effective = chain.into_iter().fold(Self::default(), Self::or);
+        if chain.iter().any(|it| it.mode == Some(RegistryMode::ReadOnlyOverride)) {
+            effective.mode = Some(RegistryMode::ReadOnlyOverride);
+        }
+        effective.compatibility.get_or_insert_default();
+        effective.mode.get_or_insert_default();
+        effective
+    }
 }
 
 /// A schema that another one imports.

@@ -106,7 +106,21 @@ fn fill(site: &Site, random: &mut Random) -> Result<()> {
         if versions > 0 && random.one_in(3) {
             done(cli, &format!("schema delete {topic}-value --version 1 --yes"));
         }
+        if random.one_in(3) {
+            done(
+                cli,
+                &format!(
+                    "schema config {topic}-value --mode {}",
+                    random.pick(&["readonly", "readwrite"])
+                ),
+            );
+        }
     }
+    fill_access(site, random)
+}
+
+fn fill_access(site: &Site, random: &mut Random) -> Result<()> {
+    let cli = &site.admin;
     let acls = [
         "read topic orders*",
         "write topic *",
@@ -288,6 +302,78 @@ fn rights_on_a_prefix_suffice_for_that_prefix() -> Result<()> {
     }
     let own = run(&team, "cluster export").exits(7).text().to_owned();
     assert!(own.contains("45s") && own.contains("2d") && !own.contains("bank"), "{own}");
+    Ok(())
+}
+
+#[test]
+fn what_the_caller_cannot_see_does_not_count_as_gone() -> Result<()> {
+    let site = Site::start()?;
+    let all = json!({
+        "topics": {"orders": {}},
+        "schemas": {"orders-value": {"versions": [{"type": "avro", "text": avro(1)}]}},
+        "groups": {"emails": {"share.record.lock.duration.ms": "45s"}},
+    });
+    apply(&site.admin, &all.to_string(), "").exits(0);
+    let team = site.user("team", &["all topic shop.*", "all group shop.*"])?;
+    for file in [
+        "topics: {NAME: {absent: true}}",
+        "schemas: {NAME-value: {absent: true}}",
+        "schemas: {NAME-value: {}}",
+        "groups: {NAME: {}}",
+    ] {
+        let hidden = if file.starts_with("groups") { "emails" } else { "orders" };
+        apply(&team, &file.replace("NAME", hidden), "--yes").exits(1).says(&["ACL"]);
+        apply(&team, &file.replace("NAME", "shop.gone"), "--dry-run").exits(0);
+    }
+    Ok(())
+}
+
+#[test]
+fn a_denial_outlives_its_user_unless_it_is_in_the_scope() -> Result<()> {
+    let site = Site::start()?;
+    let user = "users: {shop: {password: {env: SECRET}, allow: [read topic a], deny: [read topic secret]}}";
+    for (scope, acls) in [
+        ("{users: [shop]}", "shop deny read topic secret *\n"),
+        ("{users: [shop], denials: [shop]}", ""),
+    ] {
+        apply(&site.admin, user, "").exits(0);
+        apply(&site.admin, &format!("scope: {scope}"), "--prune --yes").exits(0);
+        assert_eq!(done(&site.admin, "user list -o name").text(), "");
+        assert_eq!(done(&site.admin, "user describe -o name").text(), acls);
+    }
+    Ok(())
+}
+
+#[test]
+fn the_registry_refuses_nothing_halfway() -> Result<()> {
+    let bench = bench()?;
+    let cli = &bench.cli;
+    let version = |text: &str| json!({"type": "avro", "text": text});
+    let referrer = json!({"type": "avro", "text": r#"["R"]"#, "references": [{"name": "R", "subject": "a", "version": 1}]});
+    let file = |schemas: Value| json!({"schemas": schemas}).to_string();
+    let locked =
+        |mode, fields| json!({"settings": {"mode": mode}, "versions": [version(&avro(fields))]});
+    let first = json!({"a": {"versions": [version(&avro(1))]}, "b": {"versions": [referrer]}, "locked": locked("readonly", 1)});
+    apply(cli, &file(first), "").exits(0);
+    let before = export(cli);
+    assert!(before.contains("mode: readonly"), "{before}");
+    let string = |level| json!({"a": {"settings": {"compatibility": level}, "versions": [version(r#""string""#)]}});
+    for (refused, words) in [
+        (
+            json!({"c": {"versions": [version(&avro(1))]}, "locked": locked("readonly", 2)}),
+            "READONLY",
+        ),
+        (string("full"), "incompatible"),
+        (json!({"a": {"absent": true}}), "b refers to"),
+    ] {
+        apply(cli, &file(refused), "--yes").exits(4).says(&[words]);
+        assert_eq!(export(cli), before);
+    }
+    let both_absent = json!({"a": {"absent": true}, "b": {"absent": true}});
+    for accepted in [json!({"locked": locked("readwrite", 2)}), string("none"), both_absent] {
+        apply(cli, &file(accepted.clone()), "--yes").exits(0);
+        apply(cli, &file(accepted), "--dry-run").exits(0);
+    }
     Ok(())
 }
 

@@ -71,7 +71,7 @@ const ASKING_ON_A_TERMINAL: &[&str] = &["mirror start"];
 
 /// These delete no records, and widen access only as far as their arguments say.
 const NEVER_ASKING: &str = "access, audit, bench consume, bench e2e, bench produce, broker describe, \
-    broker list, broker undrain, bucket check, bucket list, bucket status, bucket verify, cluster access, \
+    broker list, broker undrain, bucket check, bucket list, bucket status, bucket verify, \
     cluster add-controller, cluster balancer, cluster export, cluster health, cluster info, cluster quorum, cluster secure, \
     completion, consume, group alter, group describe, group history, group lag, group list, group records, \
     mirror accept, mirror alter, mirror check, mirror status, mirror verify, partition describe, \

@@ -2,7 +2,13 @@
 
 use anyhow::Result;
 use serde_json::json;
-use tidemark_tests::rigs::bucket::{done, run};
+use tidemark_tests::{
+    cli::Cli,
+    rigs::{
+        bucket::{done, run},
+        secured,
+    },
+};
 
 use super::{bench, lines, numbers};
 
@@ -28,6 +34,27 @@ fn a_replay_appends_to_an_existing_topic_and_to_its_own() -> Result<()> {
     done(cli, "topic copy retry retry --append");
     assert_eq!(done(cli, "consume retry -e").text(), lines([0, 1, 7, 8, 9]).repeat(2));
     run(cli, "topic copy orders missing --append").exits(3);
+    Ok(())
+}
+
+#[test]
+fn the_rights_of_a_producer_and_a_consumer_suffice_for_a_replay() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let broker = secured::config(&dir)?.start()?;
+    let (admin, saved) = (&secured::administrator(&broker, &dir), dir.path().join("replayer"));
+    numbers(admin, "orders", 3);
+    numbers(admin, "retry", 1);
+    done(
+        admin,
+        &format!(
+            "user create replayer --consume orders --produce retry --save {}",
+            saved.display()
+        ),
+    );
+    let user = Cli::new(&broker)
+        .variable("TIDEMARK_LOGIN", &saved.join("tidemark.toml").to_string_lossy());
+    done(&user, "topic copy orders retry --append");
+    assert_eq!(done(admin, "consume retry -e").text(), lines([0, 0, 1, 2]));
     Ok(())
 }
 

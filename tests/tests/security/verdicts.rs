@@ -36,7 +36,7 @@ const COMMANDS: &[(&str, &str)] = &[
 /// These report only the outcome of their own request, or show the metadata, a bucket or local files.
 const OTHER_COMMANDS: &str = "access, apply, bench, broker list, broker remove, broker undrain, \
     bucket check, bucket clean, \
-    bucket list, bucket verify, cluster access, cluster add-controller, cluster balancer, cluster defaults, \
+    bucket list, bucket verify, cluster add-controller, cluster balancer, cluster defaults, \
     cluster enforce-access, cluster export, cluster info, cluster quorum, cluster remove-controller, cluster restore, \
     cluster secure, cluster upgrade, completion, consume, group alter, group delete, group history, \
     group kick, group records, group redrive, group seek, group skip, group undo, mirror alter, mirror check, \

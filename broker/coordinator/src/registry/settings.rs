@@ -3,8 +3,8 @@
 
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{Compatibility, RegistryMode, RegistryResponse, RegistrySettings, SettingsChange},
-    subject::{self, context_of},
+    messages::{RegistryMode, RegistryResponse, RegistrySettings, SettingsChange},
+    subject,
 };
 
 use super::{Decided, RegistryState, record::Change, unsupported};
@@ -15,15 +15,7 @@ impl RegistryState {
     }
 
     pub(super) fn effective(&self, scope: &str) -> RegistrySettings {
-        let chain = [scope, context_of(scope), ""].map(|scope| self.own(scope));
-        let mut effective =
-            chain.into_iter().fold(RegistrySettings::default(), RegistrySettings::or);
-        if chain.iter().any(|it| it.mode == Some(RegistryMode::ReadOnlyOverride)) {
-            effective.mode = Some(RegistryMode::ReadOnlyOverride);
-        }
-        effective.compatibility.get_or_insert(Compatibility::default());
-        effective.mode.get_or_insert(RegistryMode::default());
-        effective
+        RegistrySettings::effective(scope, |scope| self.own(scope))
     }
 
     pub(super) fn describe_settings(&self, scope: &str) -> RegistryResponse {

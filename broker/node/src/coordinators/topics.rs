@@ -122,8 +122,12 @@ pub fn corrections(image: &Image) -> Vec<String> {
             if let Some(value) = required_instead(name, stored.map(String::as_str)) {
                 // A topic that is compacted cannot be tiered.
                 let is_tiered = topic.given.get(REMOTE_STORAGE).is_some_and(|it| it == "true");
-                let unset = if is_tiered { format!(" --unset {REMOTE_STORAGE}") } else { String::new() };
-                commands.push(format!("tidemark topic alter {} --set {name}={value}{unset}", topic.name));
+                let unset =
+                    if is_tiered { format!(" --unset {REMOTE_STORAGE}") } else { String::new() };
+                commands.push(format!(
+                    "tidemark topic alter {} --set {name}={value}{unset}",
+                    topic.name
+                ));
             }
         }
     }
@@ -183,7 +187,9 @@ mod tests {
     #[test]
     fn the_correction_of_a_tiered_topic_ends_its_tiering() {
         let image = image_with_all(&[("cleanup_policy", "delete"), (REMOTE_STORAGE, "true")]);
-        let command = format!("tidemark topic alter {GROUPS} --set cleanup_policy=compact --unset {REMOTE_STORAGE}");
+        let command = format!(
+            "tidemark topic alter {GROUPS} --set cleanup_policy=compact --unset {REMOTE_STORAGE}"
+        );
         assert_eq!(corrections(&image), [command]);
     }
 

@@ -161,7 +161,9 @@ impl From<ConnectError> for CliError {
                 "the `tidemark` of release 0.5.0 works with older brokers; see \
                  `docs/operations/upgrading.md`"
             }
-            ConnectError::Refused { ref source, .. } if source.kind() != std::io::ErrorKind::ConnectionRefused => {
+            ConnectError::Refused { ref source, .. }
+                if source.kind() != std::io::ErrorKind::ConnectionRefused =>
+            {
                 "check --brokers or TIDEMARK_BROKERS, and the broker's log"
             }
             ConnectError::UnknownBroker { .. } => "`tidemark broker list` shows all brokers",

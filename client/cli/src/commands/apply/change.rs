@@ -6,12 +6,13 @@ use tidemark_formats::units;
 use tidemark_protocol::{
     TopicId,
     messages::{
-        Permission, Quota, QuotaEntity, RegistrySettings, Rule, SchemaDefinition, TopicSettings,
+        Permission, Quota, QuotaEntity, RegistryMode, RegistrySettings, Rule, SchemaDefinition,
+        TopicSettings,
     },
     quantity::counted,
 };
 
-use super::file::{Password, SchemaSettings, Word as _};
+use super::file::{Password, SchemaSettings, Word};
 use crate::commands::{quota, schema::Entry, user::Allowed};
 
 /// `None`: the setting is not set.
@@ -57,21 +58,34 @@ pub(super) enum Change {
         before: SchemaSettings,
         after: SchemaSettings,
     },
+    SetMode {
+        name: String,
+        before: Option<RegistryMode>,
+        after: RegistryMode,
+    },
     ImportSchema(Entry),
     RegisterSchema {
         subject: String,
+        /// The number that it is expected to get.
+        version: u32,
         definition: SchemaDefinition,
+        /// Whether the plan lets the subject accept schemas that it refuses now.
+        is_loosened: bool,
     },
     /// It is a soft deletion.
-    DeleteSchemas {
+    DeleteSchema {
         subject: String,
-        versions: Vec<u32>,
+        version: u32,
     },
     CreateUser {
         name: String,
         password: Password,
     },
-    DeleteUser(String),
+    /// A deletion takes all the user's ACLs, so its `denials` are added again with it.
+    DeleteUser {
+        name: String,
+        denials: Vec<Rule>,
+    },
     AddRule(Rule),
     /// A removal covers every spelling of a certificate's subject, so the rules in `kept` are added again with it.
     RemoveRule {
@@ -123,34 +137,23 @@ impl Change {
                 of(Update, "group", name, in_words(edits, group_setting))
             }
             Self::ConfigureSubject { name, before, after } => {
-                let kind = if name.is_empty() { "schema_defaults" } else { "subject" };
-                of(
-                    Update,
-                    kind,
-                    name,
-                    differences(schema_settings(*before), schema_settings(*after)),
-                )
+                of_scope(name, differences(schema_settings(*before), schema_settings(*after)))
             }
-            Self::ImportSchema(Entry { version, .. }) => of(
-                Create,
-                "schema",
-                &version.subject,
-                vec![format!("version {} with id {}", version.version, version.id)],
-            ),
-            Self::RegisterSchema { subject, definition } => of(
-                Create,
-                "schema",
-                subject,
-                vec![format!("a new {} version", definition.schema_type.word())],
-            ),
-            Self::DeleteSchemas { subject, versions } => of(
-                Delete,
-                "schema",
-                subject,
-                versions.iter().map(|number| format!("version {number}")).collect(),
-            ),
+            Self::SetMode { name, before, after } => {
+                of_scope(name, vec![transition("mode", before.map(Word::word), Some(after.word()))])
+            }
+            Self::ImportSchema(Entry { version, .. }) => {
+                let numbers = format!("version {} with id {}", version.version, version.id);
+                of(Create, "schema", &version.subject, vec![numbers])
+            }
+            Self::RegisterSchema { subject, version, .. } => {
+                of(Create, "schema", subject, vec![format!("version {version}")])
+            }
+            Self::DeleteSchema { subject, version } => {
+                of(Delete, "schema", subject, vec![format!("version {version}")])
+            }
             Self::CreateUser { name, .. } => of(Create, "user", name, Vec::new()),
-            Self::DeleteUser(name) => of(Delete, "user", name, Vec::new()),
+            Self::DeleteUser { name, .. } => of(Delete, "user", name, Vec::new()),
             Self::AddRule(rule) => of(Create, "acl", &rule.user, vec![rule_in_words(rule)]),
             Self::RemoveRule { rule, .. } => {
                 of(Delete, "acl", &rule.user, vec![rule_in_words(rule)])
@@ -174,6 +177,10 @@ impl Change {
 
 fn of(action: Action, kind: &'static str, name: &str, details: Vec<String>) -> Description {
     Description { action, kind, name: name.to_owned(), details }
+}
+
+fn of_scope(name: &str, details: Vec<String>) -> Description {
+    of(Action::Update, if name.is_empty() { "schema_defaults" } else { "subject" }, name, details)
 }
 
 fn new_topic(
@@ -226,7 +233,7 @@ fn rates(quota: Quota) -> Values {
 fn schema_settings(written: SchemaSettings) -> Values {
     let settings = RegistrySettings::from(written);
     [
-        ("compatibility", settings.compatibility.map(super::file::Word::word)),
+        ("compatibility", settings.compatibility.map(Word::word)),
         ("lenient", settings.is_lenient.map(|is_on| is_on.to_string())),
         ("normalize", settings.normalize.map(|is_on| is_on.to_string())),
     ]

@@ -65,7 +65,8 @@ impl Execution<'_> {
                 continue;
             }
             // A schema may refer to the one before it.
-            let in_flight = if stage[0].stage == Stage::Schemas { 1 } else { REQUESTS_IN_FLIGHT };
+            let is_ordered = matches!(stage[0].stage, Stage::Schemas | Stage::SchemaDeletions);
+            let in_flight = if is_ordered { 1 } else { REQUESTS_IN_FLIGHT };
             let (admin, mode) = (self.admin, self.defaults_mode);
             let making = stream::iter(stage)
                 .map(async |step| step.locate(make(admin, &step.change, mode).await));
@@ -105,9 +106,14 @@ impl Execution<'_> {
             Change::CreateUser { name, .. } => {
                 changes.set_verifiers.extend(self.secrets[&name].verifiers(&name));
             }
-            Change::DeleteUser(name) => changes.remove_users.push(name),
+            Change::DeleteUser { name, denials } => {
+                changes.remove_users.push(name);
+                changes.add_rules.extend(denials);
+            }
             Change::AddRule(rule) => changes.add_rules.push(rule),
             Change::RemoveRule { rule, kept } => {
+                // A request makes its additions last, but this step follows the deletion of the rule's user.
+                changes.add_rules.retain(|added| *added != rule);
                 changes.remove_rules.push(rule);
                 changes.add_rules.extend(kept);
             }
@@ -120,7 +126,9 @@ impl Execution<'_> {
 fn size_in_request(change: &Change) -> usize {
     match change {
         Change::CreateUser { .. } => tidemark_protocol::messages::Mechanism::ALL.len(),
-        Change::RemoveRule { kept, .. } => 1 + kept.len(),
+        Change::RemoveRule { kept, .. } | Change::DeleteUser { denials: kept, .. } => {
+            1 + kept.len()
+        }
         _ => 1,
     }
 }
@@ -152,16 +160,16 @@ async fn make(admin: &Admin, change: &Change, defaults_mode: DefaultsMode) -> Re
         Change::ImportSchema(entry) => {
             import_one(admin, entry).await?.map_err(CliError::error)?;
         }
-        Change::RegisterSchema { subject, definition } => {
+        Change::RegisterSchema { subject, definition, .. } => {
             admin.register_schema(subject, definition.clone()).await?;
         }
-        Change::DeleteSchemas { subject, versions } => {
-            for number in versions {
-                let (subject, versions) = (subject.clone(), Versions::One(*number));
-                admin
-                    .registry(RegistryCall::Delete { subject, versions, permanent: false })
-                    .await?;
-            }
+        Change::DeleteSchema { subject, version } => {
+            let (subject, versions) = (subject.clone(), Versions::One(*version));
+            admin.registry(RegistryCall::Delete { subject, versions, permanent: false }).await?;
+        }
+        Change::SetMode { name, after, .. } => {
+            let change = SettingsChange::SetMode { mode: *after, force: true };
+            admin.registry(RegistryCall::Configure { scope: name.clone(), change }).await?;
         }
         other => unreachable!("{other:?} is a change of access"),
     }

@@ -11,7 +11,9 @@ use serde::{
     Deserialize, Deserializer, Serialize,
     de::{Error as _, IgnoredAny},
 };
-use tidemark_protocol::messages::{Compatibility, QuotaEntity, RegistrySettings, SchemaType};
+use tidemark_protocol::messages::{
+    Compatibility, QuotaEntity, RegistryMode, RegistrySettings, SchemaType,
+};
 
 pub(super) use self::{
     acls::{Acl, ShortAcl},
@@ -129,19 +131,26 @@ pub(super) struct Password {
 
 /// The error repeats nothing of the value, which may be a password.
 fn password<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Password>, D::Error> {
-    let cure = "write `password: {file: PATH}` or `password: {env: VARIABLE}`, because this file holds no secret";
+    let cure = "this file holds no secret; expected `password: {file: PATH}` or `password: {env: VARIABLE}`";
     Option::deserialize(from).map_err(|_| D::Error::custom(cure))
+}
+
+/// A name that was left empty would widen its quota to all names.
+fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
+    let name = Option::<String>::deserialize(from)?.filter(|name| !name.is_empty());
+    name.map(Some)
+        .ok_or_else(|| D::Error::custom("the name is empty; give one, `'*'`, or remove the key"))
 }
 
 /// Rates for each broker. A name of `*` stands for each without a quota of its own.
 #[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct Quota {
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "name")]
     pub(super) user: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "name")]
     pub(super) client_id: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none", deserialize_with = "name")]
     pub(super) ip: Option<String>,
     /// Bytes per second, such as `5MiB`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -171,12 +180,30 @@ pub(super) struct SchemaSettings {
     /// Whether schemas are normalized when they are registered.
     #[serde(skip_serializing_if = "Option::is_none")]
     normalize: Option<bool>,
+    /// Without this key, it stays as it is.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    mode: Option<Named<RegistryMode>>,
+}
+
+impl SchemaSettings {
+    pub(super) fn mode(self) -> Option<RegistryMode> {
+        self.mode.map(|named| named.0)
+    }
+
+    pub(super) fn without_mode(self) -> Self {
+        Self { mode: None, ..self }
+    }
 }
 
 impl From<RegistrySettings> for SchemaSettings {
     fn from(settings: RegistrySettings) -> Self {
-        let RegistrySettings { compatibility, is_lenient, normalize, .. } = settings;
-        Self { compatibility: compatibility.map(Named), lenient: is_lenient, normalize }
+        let RegistrySettings { compatibility, is_lenient, normalize, mode, .. } = settings;
+        Self {
+            compatibility: compatibility.map(Named),
+            lenient: is_lenient,
+            normalize,
+            mode: mode.map(Named),
+        }
     }
 }
 
@@ -186,6 +213,7 @@ impl From<SchemaSettings> for RegistrySettings {
         settings.compatibility = written.compatibility.map(|named| named.0);
         settings.is_lenient = written.lenient;
         settings.normalize = written.normalize;
+        settings.mode = written.mode();
         settings
     }
 }

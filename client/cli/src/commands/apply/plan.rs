@@ -3,7 +3,7 @@
 //! Invariants:
 //!
 //! 1. A plan follows from the two states alone. So a repetition completes an interrupted run, and a second plan is empty.
-//! 2. A topic is deleted only if a file marks it absent, and after all other changes.
+//! 2. A topic is deleted only if a file marks it absent, and after everything that is created or altered.
 //! 3. No topic has, even for a moment, a default that the files would not leave it with.
 
 mod access;
@@ -38,7 +38,10 @@ pub(super) enum Stage {
     Topics,
     Groups,
     Access,
+    SchemaDeletions,
     Deletions,
+    /// A mode that forbids changes comes after all others.
+    Modes,
 }
 
 #[derive(Clone, Debug, PartialEq)]

@@ -1,4 +1,6 @@
 //! Reads the state of the cluster that files are compared with, and has its broker check their definitions.
+//!
+//! Invariant: an object counts as missing only if the caller would see it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +9,8 @@ use tidemark_client::{Admin, AdminError, ErrorCode};
 use tidemark_protocol::{
     TopicId, is_internal_topic,
     messages::{
-        Definition, DescribeAccessResponse, ResourceKind, Rule, TopicMetadata, TopicSettings,
+        Definition, DescribeAccessResponse, Operation, ResourceKind, Rule, TopicMetadata,
+        TopicSettings,
     },
     quantity::{parse_bytes, parse_duration_ms},
 };
@@ -15,6 +18,7 @@ use tidemark_protocol::{
 use super::{
     REQUESTS_IN_FLIGHT,
     file::{Origin, Scalar, Settings},
+    review::require_right,
     wanted::Wanted,
 };
 use crate::{exit::CliError, session::Session};
@@ -77,7 +81,32 @@ impl Present {
         if wanted.has_access() {
             present.access = Some(access(session, admin).await?);
         }
+        present.require_visible(admin, wanted).await?;
         Ok(present)
+    }
+
+    /// Only for the definitions that a missing object satisfies. The others are changes, whose rights are reviewed.
+    async fn require_visible(&self, admin: &Admin, wanted: &Wanted) -> Result<(), CliError> {
+        let topics = wanted
+            .topics
+            .iter()
+            .filter(|(name, it)| it.value.absent && !self.topics.contains_key(*name));
+        let topics =
+            topics.map(|(name, it)| (Operation::Describe, ResourceKind::Topic, name, &it.at));
+        let groups = wanted
+            .groups
+            .iter()
+            .filter(|(name, it)| it.value.is_empty() && !self.groups.contains_key(*name));
+        let groups = groups
+            .map(|(name, it)| (Operation::DescribeConfigs, ResourceKind::Group, name, &it.at));
+        let checking = stream::iter(topics.chain(groups)).map(
+            async |(operation, resource, name, at): (_, _, &String, &Origin)| {
+                require_right(admin, operation, resource, name)
+                    .await
+                    .map_err(|error| error.context(at))
+            },
+        );
+        checking.buffered(REQUESTS_IN_FLIGHT).try_collect().await
     }
 }
 

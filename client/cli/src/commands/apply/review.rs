@@ -10,8 +10,8 @@ use tidemark_formats::{
 };
 use tidemark_protocol::{
     messages::{
-        Operation, RegistryCall, ResourceKind, SchemaDefinition, TopicSettings, Versions,
-        state_digest,
+        Operation, RegistryCall, RegistryMode, ResourceKind, SchemaDefinition, TopicSettings,
+        Versions, state_digest,
     },
     quantity::counted,
     queue::setting::DEAD_LETTER_TOPIC,
@@ -56,6 +56,20 @@ pub(super) async fn review(admin: &Admin, plan: &Plan) -> Result<Vec<Risk>, CliE
     reviewing.buffered(REQUESTS_IN_FLIGHT).try_collect().await
 }
 
+pub(super) async fn require_right(
+    admin: &Admin,
+    operation: Operation,
+    resource: ResourceKind,
+    name: &str,
+) -> Result<(), CliError> {
+    if admin.has_right(operation, resource, name).await {
+        return Ok(());
+    }
+    let acl = format!("{} {} {name}", operation.name(), resource.name());
+    Err(CliError::error(format!("this definition needs the ACL '{}'", acl.trim_end()))
+        .with_hint("an administrator can add it with `tidemark user grant USER --allow`"))
+}
+
 impl Step {
     /// Names the definition in an error.
     pub(super) fn locate<T>(&self, outcome: Result<T, CliError>) -> Result<T, CliError> {
@@ -91,21 +105,18 @@ struct Review<'a> {
     new_topics: BTreeSet<&'a str>,
     /// The subjects that get versions.
     growing: BTreeSet<&'a str>,
-    /// The subjects and contexts that get other settings.
-    configured: BTreeSet<&'a str>,
 }
 
 impl<'a> Review<'a> {
     fn new(admin: &'a Admin, plan: &'a Plan) -> Self {
-        let (new_topics, growing, configured) = Default::default();
-        let mut review = Self { admin, defaults: None, new_topics, growing, configured };
+        let (new_topics, growing) = Default::default();
+        let mut review = Self { admin, defaults: None, new_topics, growing };
         for step in &plan.steps {
             match &step.change {
                 Change::TopicDefaults(edits) => review.defaults = Some(edits),
                 Change::CreateTopic { name, .. } => review.new_topics.extend([&**name]),
                 Change::RegisterSchema { subject, .. } => review.growing.extend([&**subject]),
                 Change::ImportSchema(entry) => review.growing.extend([&*entry.version.subject]),
-                Change::ConfigureSubject { name, .. } => review.configured.extend([&**name]),
                 _ => {}
             }
         }
@@ -131,24 +142,33 @@ impl<'a> Review<'a> {
                 return Ok(Risk::because("its records are deleted", id));
             }
             Change::AlterGroup { name, edits } => self.alter_group(name, edits).await?,
-            Change::ConfigureSubject { name, .. } => {
-                self.require_of_subject(Operation::AlterConfigs, name).await?;
-            }
             // A user who chooses ids can exhaust those of all subjects.
-            Change::ImportSchema(_) => {
+            Change::ImportSchema(_) | Change::SetMode { after: RegistryMode::Import, .. } => {
                 self.require(Operation::Alter, ResourceKind::Cluster, "").await?;
             }
-            Change::RegisterSchema { subject, definition } => {
-                self.register(subject, definition).await?;
+            Change::ConfigureSubject { name, .. } | Change::SetMode { name, .. } => {
+                self.require_of_subject(Operation::AlterConfigs, name).await?;
             }
-            Change::DeleteSchemas { subject, versions } => {
+            Change::RegisterSchema { subject, definition, is_loosened, .. } => {
+                let reasons = self.incompatibilities(subject, definition).await;
+                let reasons =
+                    reasons.map_err(|error| error.context(format!("the schema of {subject}")))?;
+                if !reasons.is_empty() && !is_loosened {
+                    let why = format!(
+                        "the schema is incompatible with {subject}: {}",
+                        reasons.join("; ")
+                    );
+                    return Err(CliError::new(Exit::Conflict, why));
+                }
+            }
+            Change::DeleteSchema { subject, version } => {
                 self.require_of_subject(Operation::Delete, subject).await?;
                 return Ok(Risk::because(
-                    "producers can no longer use these versions",
-                    &(subject, versions),
+                    "producers can no longer use this version",
+                    &(subject, version),
                 ));
             }
-            Change::DeleteUser(name) => {
+            Change::DeleteUser { name, .. } => {
                 return Ok(Risk::because("its clients can no longer log in", name));
             }
             Change::CreateUser { .. }
@@ -165,12 +185,7 @@ impl<'a> Review<'a> {
         resource: ResourceKind,
         name: &str,
     ) -> Result<(), CliError> {
-        if self.admin.has_right(operation, resource, name).await {
-            return Ok(());
-        }
-        let acl = format!("{} {} {name}", operation.name(), resource.name());
-        Err(CliError::error(format!("this change needs the ACL '{}'", acl.trim_end()))
-            .with_hint("an administrator can add it with `tidemark user grant USER --allow`"))
+        require_right(self.admin, operation, resource, name).await
     }
 
     /// The ACLs of a topic govern its subjects.
@@ -243,29 +258,24 @@ impl<'a> Review<'a> {
     }
 
     /// The registry can compare a schema only with what it has already, and by its present settings.
-    async fn register(&self, name: &str, definition: &SchemaDefinition) -> Result<(), CliError> {
+    async fn incompatibilities(
+        &self,
+        name: &str,
+        definition: &SchemaDefinition,
+    ) -> Result<Vec<String>, CliError> {
         self.require_of_subject(Operation::Write, name).await?;
         let context = subject::context_of(name);
         let is_growing =
             |referenced: &str| self.growing.contains(&*subject::qualified(context, referenced));
         if definition.references.iter().any(|reference| is_growing(&reference.subject)) {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let (subject, definition) = (name.to_owned(), definition.clone());
         let check =
             RegistryCall::Check { subject, definition, normalize: false, against: Versions::All };
-        let reasons = match self.admin.registry(check).await {
-            Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => Vec::new(),
-            checked => checked?.reasons,
-        };
-        if reasons.is_empty()
-            || [name, context, ""].iter().any(|scope| self.configured.contains(scope))
-        {
-            return Ok(());
+        match self.admin.registry(check).await {
+            Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => Ok(Vec::new()),
+            checked => Ok(checked?.reasons),
         }
-        Err(CliError::new(
-            Exit::Conflict,
-            format!("the schema is incompatible with {name}: {}", reasons.join("; ")),
-        ))
     }
 }

@@ -2,21 +2,24 @@
 //!
 //! Invariant: a version with an id gets that id and its number, or the plan is refused.
 
+mod settings;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidemark_client::{Admin, AdminError, ErrorCode};
 use tidemark_protocol::{
     messages::{RegistryCall, SchemaDefinition, SchemaVersion, VersionFilter},
-    subject::{context_of, qualified, transfer},
+    subject::{context_of, qualified, split, transfer},
 };
 
+use self::settings::Scopes;
 use super::{
     REQUESTS_IN_FLIGHT,
     change::Change,
     file::Origin,
     plan::{Stage, Step},
-    wanted::{Defined, Wanted},
+    wanted::{Defined, Subject, Wanted},
 };
 use crate::{
     commands::schema::{Entry, all_settings, first_taken},
@@ -46,36 +49,66 @@ pub(super) async fn plan(admin: &Admin, wanted: &Wanted) -> Result<Vec<Step>, Cl
     {
         listed.entry(version.subject.clone()).or_default().insert(version.version, version);
     }
-    let (settings, mut steps) = (all_settings(admin).await?, Vec::new());
-    for (name, Defined { value: subject, at }) in &wanted.subjects {
-        let is_unwanted = |version: &&SchemaVersion| {
-            let mut deleted =
-                subject.pinned.iter().map(|it| &it.value.version).filter(|it| it.is_deleted);
-            !version.is_deleted
-                && (subject.is_absent || deleted.any(|it| it.version == version.version))
-        };
-        let existing = listed.get(name).into_iter().flat_map(BTreeMap::values);
-        let versions: Vec<_> = existing.filter(is_unwanted).map(|it| it.version).collect();
-        if !versions.is_empty() {
-            steps.push(step(
-                Stage::Deletions,
-                Change::DeleteSchemas { subject: name.clone(), versions },
-                at,
-            ));
-        }
-        let (before, after) =
-            (settings.get(name).copied().unwrap_or_default().into(), subject.settings);
-        if before != after && !subject.is_absent {
-            steps.push(step(
-                Stage::Schemas,
-                Change::ConfigureSubject { name: name.clone(), before, after },
-                at,
-            ));
+    require_visible(admin, wanted, &listed).await?;
+    let (scopes, mut steps) = Scopes::plan(all_settings(admin).await?, wanted);
+    steps.extend(imports(admin, wanted, &listed).await?);
+    steps.extend(registrations(admin, wanted, &listed, &scopes).await?);
+    steps.extend(deletions(admin, wanted, &listed).await?);
+    steps.iter().try_for_each(|step| scopes.require_mode(step))?;
+    Ok(steps)
+}
+
+/// The listings lack the subjects that the caller may not see, but a question about one is refused.
+async fn require_visible(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<(), CliError> {
+    let unseen = wanted.subjects.iter().filter(|(name, Defined { value: subject, .. })| {
+        let gets_versions = !subject.pinned.is_empty() || !subject.unpinned.is_empty();
+        !split(name).1.is_empty() && !listed.contains_key(*name) && !gets_versions
+    });
+    let asking =
+        stream::iter(unseen).map(async |(name, subject): (&String, &Defined<Subject>)| match admin
+            .schema_versions(VersionFilter::Subject(name.clone()))
+            .await
+        {
+            Err(error) if error.code() != Some(ErrorCode::UnknownSubject) => {
+                Err(CliError::from(error).context(&subject.at))
+            }
+            _ => Ok(()),
+        });
+    asking.buffered(REQUESTS_IN_FLIGHT).try_collect().await
+}
+
+/// A version is deleted after those that refer to it.
+async fn deletions(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Vec<Step>, CliError> {
+    let mut referrers = BTreeMap::new();
+    for (name, Defined { value: subject, .. }) in &wanted.subjects {
+        let marked = subject.pinned.iter().map(|it| &it.value.version).filter(|it| it.is_deleted);
+        let marked: BTreeSet<_> = marked.map(|it| it.version).collect();
+        let live =
+            listed.get(name).into_iter().flat_map(BTreeMap::values).filter(|it| !it.is_deleted);
+        for version in
+            live.map(|it| it.version).filter(|it| subject.is_absent || marked.contains(it))
+        {
+            let found = admin
+                .schema_versions(VersionFilter::Referencing { subject: name.clone(), version })
+                .await?;
+            let found =
+                found.into_iter().filter(|it| !it.is_deleted).map(|it| (it.subject, it.version));
+            referrers.insert((name.clone(), version), found.collect::<Vec<_>>());
         }
     }
-    steps.extend(imports(admin, wanted, &listed).await?);
-    steps.extend(registrations(admin, wanted, &listed).await?);
-    Ok(steps)
+    for ((name, version), found) in &referrers {
+        if let Some((other, _)) = found.iter().find(|key| !referrers.contains_key(key)) {
+            let why = format!("{other} refers to version {version} of {name}");
+            return Err(conflict(&wanted.subjects[name].at, &why)
+                .with_hint("delete that subject too, or keep this one"));
+        }
+    }
+    let ordered = transfer::stages(referrers.keys().collect(), |key| referrers[key].clone());
+    let deletion = |(subject, version): &(String, u32)| {
+        let change = Change::DeleteSchema { subject: subject.clone(), version: *version };
+        step(Stage::SchemaDeletions, change, &wanted.subjects[subject].at)
+    };
+    Ok(ordered.into_iter().flatten().map(deletion).collect())
 }
 
 async fn imports(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Vec<Step>, CliError> {
@@ -168,6 +201,7 @@ async fn registrations(
     admin: &Admin,
     wanted: &Wanted,
     listed: &Listed,
+    scopes: &Scopes,
 ) -> Result<Vec<Step>, CliError> {
     let all = wanted
         .subjects
@@ -215,7 +249,12 @@ async fn registrations(
         let Defined { value, at } = numbered[key];
         step(
             Stage::Schemas,
-            Change::RegisterSchema { subject: key.0.clone(), definition: value.clone() },
+            Change::RegisterSchema {
+                subject: key.0.clone(),
+                version: key.1,
+                definition: value.clone(),
+                is_loosened: scopes.is_loosened(&key.0),
+            },
             at,
         )
     };

@@ -105,12 +105,7 @@ impl Wanted {
         }
         for (name, user) in file.users {
             let user = defined(path, user);
-            if user.value.password.as_ref().is_some_and(|it| it.file.is_some() == it.env.is_some())
-            {
-                return Err(user
-                    .at
-                    .error(format!("the password of {name} needs either `file` or `env`")));
-            }
+            check_user(&name, &user)?;
             insert(&mut self.users, &format!("user {name}"), name, user)?;
         }
         for quota in file.quotas {
@@ -162,9 +157,25 @@ impl MessageFormatter for PlainWords {
                 "expected a list, such as `[a, b]`".into()
             }
             Error::Unexpected { expected: "string scalar", .. } => "expected a single value".into(),
+            Error::InvalidScalar { ty: "u16" | "u32" | "u64", .. } => {
+                "expected a whole number in the allowed range".into()
+            }
             _ => UserMessageFormatter.format_message(error),
         }
     }
+}
+
+fn check_user(
+    name: &str,
+    Defined { value: user, at }: &Defined<file::User>,
+) -> Result<(), CliError> {
+    if user.password.as_ref().is_some_and(|it| it.file.is_some() == it.env.is_some()) {
+        return Err(at.error(format!("the password of {name} needs either `file` or `env`")));
+    }
+    user.misleading_denial().map_or(Ok(()), |acl| {
+        Err(at
+            .error(format!("`{acl}` would deny nothing; give one name, with `*` only at its end")))
+    })
 }
 
 fn defined<T>(file: &Arc<Path>, Located { value, line }: Located<T>) -> Defined<T> {
@@ -199,6 +210,9 @@ impl Subject {
             let definition = definition_of(&version, &at)?;
             match (version.number, version.id) {
                 (None, None) if version.guid.is_none() && !version.deleted => {
+                    if let Some(first) = subject.unpinned.iter().find(|it| it.value == definition) {
+                        return Err(twice("this schema", &first.at, &at));
+                    }
                     subject.unpinned.push(Defined { value: definition, at });
                 }
                 (Some(number), Some(id)) => {
@@ -266,13 +280,22 @@ mod tests {
         for (texts, words) in [
             (&["topics:\n  t:\n    partitons: 3"][..], ["a.yaml", "line 3", "partitons"]),
             (&["topics:\n  t: {}\n  t: {}"], ["a.yaml", "line 3", "duplicate"]),
-            (&["topics:\n  t:\n    partitions: many"], ["a.yaml", "line 3", "u32"]),
+            (&["topics:\n  t:\n    partitions: many"], ["a.yaml", "line 3", "whole number"]),
             (&["users:\n  u:\n    allow: [eat topic t]"], ["a.yaml", "line 3", "not an operation"]),
             (&["users:\n  u:\n    password: {}"], ["a.yaml:3", "`file`", "`env`"]),
             (&["topics: {t: {}}", "\ntopics: {t: {}}"], ["b.yaml:2", "a.yaml:1", "topic t"]),
             (
                 &["schemas:\n  s:\n    versions: [{id: 1, type: avro, text: x}]"],
                 ["a.yaml:3", "both", "`version`"],
+            ),
+            (&["quotas:\n  - {user: , client_id: x, produce: 5}"], ["a.yaml", "line 2", "empty"]),
+            (
+                &["users:\n  u: {deny: ['read topic *-secret']}"],
+                ["a.yaml:2", "deny nothing", "end"],
+            ),
+            (
+                &["schemas: {s: {versions: [&v {type: avro, text: x}, *v]}}"],
+                ["a.yaml:1", "already", "schema"],
             ),
             (&["# nothing"], ["a.yaml", "is", "empty"]),
         ] {

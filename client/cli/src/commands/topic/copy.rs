@@ -31,7 +31,8 @@ use crate::{
 /// Copy a topic with its settings, schemas, partitions, keys, headers and timestamps
 ///
 /// Copies the records currently in FROM to a new topic TO. If the copy is interrupted, run the same
-/// command to resume without duplicates. Nothing else may write to TO until the copy completes.
+/// command to resume without duplicates. Nothing else may write to TO until the copy completes. It waits for the
+/// transactions that are open in FROM.
 ///
 /// --offset, --partition and the filters choose some records, as for `tidemark consume`. The filters see the stored
 /// bytes.
@@ -117,6 +118,20 @@ impl Sink for Filler {
     }
 }
 
+struct Discard;
+
+impl Sink for Discard {
+    fn add(&mut self, _: &Portion, _: &Selection) -> impl Future<Output = Result<(), CliError>> {
+        std::future::ready(Ok(()))
+    }
+
+    fn omit(&mut self, _: Omission) {}
+
+    fn written(&self) -> (u64, u64) {
+        (0, 0)
+    }
+}
+
 struct Copy<'a> {
     args: &'a CopyArgs,
     client: Client,
@@ -180,6 +195,12 @@ impl Copy<'_> {
     }
 
     async fn append(&mut self) -> Result<Option<Exit>, CliError> {
+        // Otherwise a transaction that is open in FROM would keep this one open, and hold up the consumers of TO.
+        let ranges = self.selection.ranges.iter();
+        let last_offsets = ranges.map(|&(next, end)| (end.saturating_sub(1).max(next), end));
+        if let Some(exit) = self.read(last_offsets.collect(), &mut Discard).await? {
+            return Ok(Some(exit));
+        }
         let timestamps = if self.args.new_timestamps { Timestamps::New } else { Timestamps::Kept };
         let mut appender =
             Appender::open(&self.target, &self.args.to, &self.selection, timestamps).await?;

@@ -39,7 +39,19 @@ pub(crate) struct Acl {
     host: String,
 }
 
+/// Whether the name looks like a pattern or a list. It is taken literally, so such an ACL denies nothing.
+fn is_misleading(rule: &Rule) -> bool {
+    let is_list = rule.resource == ResourceKind::Topic && rule.name.contains([',', ' ']);
+    rule.permission == Permission::Deny && rule.name != "*" && (rule.name.contains('*') || is_list)
+}
+
 impl User {
+    /// The first entry of `deny` that would not deny what it seems to.
+    pub(in crate::commands::apply) fn misleading_denial(&self) -> Option<&Allowed> {
+        let mut denials = self.deny.iter().map(|ShortAcl(acl)| acl);
+        denials.find(|acl| is_misleading(&Rule { permission: Permission::Deny, ..acl.rule("") }))
+    }
+
     pub(in crate::commands::apply) fn rights(&self) -> Rights {
         Rights {
             produce: self.produce.clone(),
@@ -71,7 +83,8 @@ impl User {
     /// Adds an ACL, in the short form if that reads back as the same.
     pub(in crate::commands::apply) fn add(&mut self, rule: Rule) {
         let short = Allowed::of(&rule);
-        if rule == (Rule { permission: rule.permission, ..short.rule(&rule.user) }) {
+        let reads_back = rule == Rule { permission: rule.permission, ..short.rule(&rule.user) };
+        if reads_back && !is_misleading(&rule) {
             let list =
                 if rule.permission == Permission::Allow { &mut self.allow } else { &mut self.deny };
             return list.push(ShortAcl(short));

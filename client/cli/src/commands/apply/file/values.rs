@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 use serde_saphyr::Spanned;
 use tidemark_formats::units;
 use tidemark_protocol::messages::{
-    Compatibility, Operation, Pattern, Permission, ResourceKind, SchemaType,
+    Compatibility, Operation, Pattern, Permission, RegistryMode, ResourceKind, SchemaType,
 };
 
 use crate::{exit::CliError, format::quantity};
@@ -37,13 +37,26 @@ impl fmt::Display for Origin {
 }
 
 /// A value with the line on which it begins.
-#[derive(Debug, Default, Serialize, JsonSchema)]
+#[derive(Debug, Default, Serialize)]
 #[serde(transparent)]
-#[schemars(inline)]
 pub(crate) struct Located<T> {
     pub(crate) value: T,
     #[serde(skip)]
     pub(crate) line: u64,
+}
+
+impl<T: JsonSchema> JsonSchema for Located<T> {
+    fn inline_schema() -> bool {
+        true
+    }
+
+    fn schema_name() -> Cow<'static, str> {
+        Option::<T>::schema_name()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        Option::<T>::json_schema(generator)
+    }
 }
 
 impl<T> From<T> for Located<T> {
@@ -106,6 +119,7 @@ macro_rules! words {
 
 words! {
     Compatibility: Self::ALL, Self::name;
+    RegistryMode: Self::ALL, Self::name;
     SchemaType: Self::ALL, Self::name;
     Operation: &Self::ALL, Self::name;
     ResourceKind: &Self::ALL, Self::name;

@@ -104,7 +104,7 @@ fn things(count: usize) -> String {
 fn order(change: &Change) -> u8 {
     match change {
         Change::AddRule(Rule { permission: Permission::Deny, .. }) => 0,
-        Change::DeleteUser(_)
+        Change::DeleteUser { .. }
         | Change::RemoveRule { rule: Rule { permission: Permission::Allow, .. }, .. } => 1,
         Change::SetQuota { .. } => 2,
         Change::RemoveRule { .. } => 4,
@@ -121,12 +121,17 @@ fn surplus(wanted: &Wanted, rules: &WantedRules<'_>, present: &Access) -> Vec<Ch
     let users: BTreeSet<_> = users
         .filter(|name| is_in(&scope.users, name) && !wanted.users.contains_key(*name))
         .collect();
-    let mut removals: Vec<_> =
-        users.iter().map(|name| Change::DeleteUser((*name).clone())).collect();
+    let mut denials: BTreeMap<_, Vec<_>> = users.iter().map(|name| (*name, Vec::new())).collect();
+    for rule in all.rules.iter().filter(|rule| rule.permission == Permission::Deny) {
+        denials.entry(&rule.user).and_modify(|own| own.push(rule.clone()));
+    }
+    let deletion =
+        |(name, denials): (&String, _)| Change::DeleteUser { name: name.clone(), denials };
+    let mut removals: Vec<_> = denials.into_iter().map(deletion).collect();
     let of_subjects: Vec<_> = rules.keys().filter(|rule| rule.user.contains('=')).collect();
-    for rule in
-        all.rules.iter().filter(|rule| !rules.contains_key(rule) && !users.contains(&rule.user))
-    {
+    let goes_with_user =
+        |rule: &Rule| rule.permission == Permission::Allow && users.contains(&rule.user);
+    for rule in all.rules.iter().filter(|rule| !rules.contains_key(rule) && !goes_with_user(rule)) {
         let is_denial = rule.permission == Permission::Deny;
         if is_in(if is_denial { &scope.denials } else { &scope.users }, &rule.user) {
             let is_alike =
@@ -158,7 +163,7 @@ fn surplus(wanted: &Wanted, rules: &WantedRules<'_>, present: &Access) -> Vec<Ch
 fn is_of_caller(removal: &Change, present: &Access) -> bool {
     let Some(caller) = &present.all.caller else { return false };
     match removal {
-        Change::DeleteUser(name) => name == caller,
+        Change::DeleteUser { name, .. } => name == caller,
         Change::RemoveRule { rule, .. } => {
             let is_for_all = (&*rule.user, rule.resource, rule.permission)
                 == ("*", ResourceKind::Cluster, Permission::Allow);
@@ -179,7 +184,7 @@ fn refuse_overlaps(
     let (mut deleted_users, mut after) = (BTreeSet::new(), stored.clone());
     for removal in removals {
         match removal {
-            Change::DeleteUser(name) => deleted_users.insert(name),
+            Change::DeleteUser { name, .. } => deleted_users.insert(name),
             Change::RemoveRule { rule, .. } => after.remove(rule),
             _ => false,
         };

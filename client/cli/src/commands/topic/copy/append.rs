@@ -52,7 +52,9 @@ impl Appender {
         let partitions = session::topic(&admin, topic).await?.partitions.len();
         let settings = admin.describe_topic(topic).await?.settings;
         // A repetition has the same id, and so aborts the transaction of a run that was killed.
-        let id = format!("topic-copy.{:016x}", state_digest(&(topic, &selection.id)));
+        // `--produce` grants a user the ids that begin with its name and a hyphen.
+        let owner = admin.caller().await?.unwrap_or_else(|| "topic".to_owned());
+        let id = format!("{owner}-copy.{:016x}", state_digest(&(topic, &selection.id)));
         let mut config = TransactionalConfig::new(id);
         config.transaction_timeout = TRANSACTION_TIMEOUT;
         let mut producer = client.transactional_producer(config).await?;
