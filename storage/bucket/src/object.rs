@@ -202,14 +202,16 @@ impl Object {
         (self.content.slice(range), next)
     }
 
-    /// The first record at these offsets with this timestamp or a later one, and its timestamp. It may
-    /// decompress a batch of the largest size.
+    /// The first record at these offsets with this timestamp or a later one, and its timestamp. Transaction markers
+    /// do not count. It may decompress a batch of the largest size.
     pub fn offset_for_timestamp(
         &self,
         offsets: std::ops::Range<Offset>,
         timestamp_ms: TimestampMs,
     ) -> Result<Option<(Offset, TimestampMs)>, BatchError> {
-        let may_have = |batch: &Batch| batch.header.max_timestamp >= timestamp_ms;
+        let may_have = |batch: &Batch| {
+            batch.header.max_timestamp >= timestamp_ms && !batch.header.is_control()
+        };
         for batch in self.batches(offsets.start, offsets.end).filter(may_have) {
             for record in batch.iter_records()? {
                 let record = record?;

@@ -1,4 +1,7 @@
 //! The search for the first record at or after a timestamp.
+//!
+//! Transaction markers do not count: a marker has the time of its commit, which may be far later than that of the
+//! records after it.
 
 use tidemark_protocol::{
     Offset, TimestampMs,
@@ -84,6 +87,10 @@ impl<D: Disk> LogReader<D> {
                 if batch.header.max_timestamp < timestamp {
                     continue;
                 }
+                // The record may be among quarantined offsets before the marker.
+                if batch.header.is_control() && from.offset > log_start {
+                    self.sound_until(from.offset - 1)?;
+                }
                 match search(&batch) {
                     Ok(None) => {}
                     Ok(hit) => return Ok(Ok(hit.filter(|(offset, _)| *offset < upper_bound))),
@@ -113,6 +120,9 @@ fn first_record(
     log_start: Offset,
     limit_bytes: usize,
 ) -> TimestampSearch {
+    if batch.header.is_control() {
+        return Ok(None);
+    }
     let is_before = |record: &Record| record.timestamp_ms < timestamp || record.offset < log_start;
     let mut records = batch.iter_records_within(limit_bytes)?;
     let hit = records.find(|record| !record.as_ref().is_ok_and(is_before)).transpose()?;
