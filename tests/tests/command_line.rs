@@ -21,6 +21,9 @@ use std::{
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use tempfile::TempDir;
+use tidemark_client::{
+    Client, ClientConfig, ProducerRecord, TransactionalConfig, TransactionalProducer,
+};
 use tidemark_tests::{
     cli::Cli,
     port::Port,
@@ -58,6 +61,15 @@ fn lines(items: impl IntoIterator<Item = impl Display>) -> String {
     })
 }
 
+/// Leaves the record `open` in a transaction with the id `forgotten`.
+async fn open_transaction(broker: &Broker, topic: &str) -> Result<TransactionalProducer> {
+    let client = Client::connect(ClientConfig::new(broker.address())).await?;
+    let mut producer = client.transactional_producer(TransactionalConfig::new("forgotten")).await?;
+    producer.begin()?;
+    producer.send(ProducerRecord::to(topic).value("open")).await?.await?;
+    Ok(producer)
+}
+
 /// Creates a topic with one partition, in which each record's value is its offset.
 fn numbers(cli: &Cli, topic: &str, count: u32) {
     cli.done(&["topic", "create", topic]);
@@ -72,8 +84,8 @@ fn a_broker_at_its_limit_of_connections_is_not_said_to_be_down() -> Result<()> {
     let bench = bench_with(|config| config.flag("max-connections", "4"))?;
     let runtime = tokio::runtime::Runtime::new()?;
     let connect = |_| {
-        let config = tidemark_client::ClientConfig::new(bench.broker.address());
-        runtime.block_on(tidemark_client::Client::connect(config)).ok()
+        let config = ClientConfig::new(bench.broker.address());
+        runtime.block_on(Client::connect(config)).ok()
     };
     let clients: Vec<_> = (0..100).map_while(connect).collect();
     bench.cli.run(&["topic", "list"]).exits(1).says(&["max_connections"]);

@@ -141,7 +141,8 @@ async fn held(
 fn is_next(lag: &PartitionLag, stable: Offset, started_ms: TimestampMs) -> bool {
     let next = lag.high_watermark.saturating_sub(lag.records);
     let is_as_young = |unread_ms| unread_ms >= started_ms.saturating_sub(BATCH_SPAN_MS);
-    next == stable || (next < stable && lag.first_unread_ms.is_some_and(is_as_young))
+    let may_follow_marker = (lag.log_start_offset + 1..stable).contains(&next);
+    next == stable || (may_follow_marker && lag.first_unread_ms.is_some_and(is_as_young))
 }
 
 fn judge(group: &DescribeGroupResponse, facts: &Facts) -> Vec<Cause> {
@@ -235,8 +236,9 @@ mod tests {
             deleted_in_ms: None,
             lost_records: 0,
         };
-        let cases = [lag(10, 0), lag(12, 50_000), lag(12, 10_000), lag(5, 60_000)];
-        assert_eq!(cases.map(|lag| is_next(&lag, 90, 50_000)), [true, true, false, false]);
+        let cases =
+            [lag(10, 0), lag(12, 50_000), lag(12, 10_000), lag(5, 60_000), lag(100, 50_000)];
+        assert_eq!(cases.map(|lag| is_next(&lag, 90, 50_000)), [true, true, false, false, false]);
     }
 
     /// For a group with a member for each list of missing topics.

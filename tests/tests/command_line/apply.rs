@@ -241,6 +241,43 @@ fn a_code_confirms_only_the_deletion_that_was_shown() -> Result<()> {
 }
 
 #[test]
+fn no_code_confirms_a_change_of_an_object_that_was_created_again() -> Result<()> {
+    let site = Site::start()?;
+    let (cli, first, second) =
+        (&site.admin, site.write("1.avsc", avro(1))?, site.write("2.avsc", avro(2))?);
+    let topic = "topic create t -p 1;produce t --value v".to_owned();
+    for (file, create, delete, again) in [
+        (
+            "topics: {t: {settings: {retention_ms: 1s}}}",
+            topic.clone(),
+            "topic delete t --yes",
+            topic,
+        ),
+        (
+            "scope: {users: [u]}",
+            "user create u".into(),
+            "user delete u --yes",
+            "user create u".into(),
+        ),
+        (
+            "schemas: {s: {absent: true}}",
+            format!("schema register s {first}"),
+            "schema delete s --yes;schema delete s --permanent --yes",
+            format!("schema register s {second}"),
+        ),
+    ] {
+        let all = |lines: &str| lines.split(';').for_each(|line| drop(done(cli, line)));
+        let prune = if file.starts_with("scope") { "--prune" } else { "" };
+        all(&create);
+        let plan = apply(cli, file, &format!("{prune} --dry-run -o json")).exits(DRIFT).json();
+        all(&format!("{delete};{again}"));
+        let code = plan["confirmation"].as_str().unwrap_or_default();
+        apply(cli, file, &format!("{prune} --confirm {code}")).exits(4).says(&["not confirmed"]);
+    }
+    Ok(())
+}
+
+#[test]
 fn a_schema_keeps_its_id_or_is_refused() -> Result<()> {
     let bench = bench()?;
     let file = |subject: &str, fields| {
@@ -365,6 +402,10 @@ fn the_registry_refuses_nothing_halfway() -> Result<()> {
         ),
         (string("full"), "incompatible"),
         (json!({"a": {"absent": true}}), "b refers to"),
+        (
+            json!({"a": {"absent": true}, "b": {"absent": true}, "c": {"versions": [referrer]}}),
+            "c refers to",
+        ),
     ] {
         apply(cli, &file(refused), "--yes").exits(4).says(&[words]);
         assert_eq!(export(cli), before);

@@ -1,10 +1,9 @@
 //! `group lag` says why a group is behind.
 
 use anyhow::Result;
-use tidemark_client::{Client, ClientConfig, ProducerRecord, TransactionalConfig};
 use tidemark_tests::{cli::Cli, rigs::bucket::done, wait::eventually};
 
-use super::{bench, numbers};
+use super::{bench, numbers, open_transaction};
 
 fn causes(cli: &Cli, group: &str) -> String {
     let lag = cli.run(&["group", "lag", group, "-o", "json"]);
@@ -18,14 +17,7 @@ fn a_group_has_no_member_or_waits_behind_a_transaction() -> Result<()> {
     numbers(cli, "orders", 3);
     done(cli, "consume orders --group billing --offset start -n 1");
     assert!(causes(cli, "billing").contains("no_member"));
-    let mut producer = runtime.block_on(async {
-        let client = Client::connect(ClientConfig::new(bench.broker.address())).await?;
-        let mut producer =
-            client.transactional_producer(TransactionalConfig::new("forgotten")).await?;
-        producer.begin()?;
-        producer.send(ProducerRecord::to("orders").value("open")).await?.await?;
-        anyhow::Ok(producer)
-    })?;
+    let mut producer = runtime.block_on(open_transaction(&bench.broker, "orders"))?;
     done(cli, "produce orders --value after");
     let mut member = cli
         .command(&["consume", "orders", "--group", "billing", "-n", "3"])

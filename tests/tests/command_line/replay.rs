@@ -4,10 +4,13 @@ use anyhow::Result;
 use serde_json::json;
 use tidemark_tests::{
     cli::Cli,
+    isolation::isolated,
+    process::program,
     rigs::{
         bucket::{done, run},
         secured,
     },
+    wait::eventually,
 };
 
 use super::{bench, lines, numbers};
@@ -59,6 +62,41 @@ fn the_rights_of_a_producer_and_a_consumer_suffice_for_a_replay() -> Result<()> 
 }
 
 #[test]
+fn a_range_of_times_passes_the_markers_of_later_commits() -> Result<()> {
+    const HOUR_MS: u128 = 3_600_000;
+    let bench = bench()?;
+    let (cli, now_ms) = (&bench.cli, std::time::UNIX_EPOCH.elapsed()?.as_millis());
+    done(cli, "topic create orders replayed -p 1");
+    let records = [9, 7, 5, 3, 1]
+        .map(|hours| json!({"value": hours.to_string(), "timestamp_ms": now_ms - hours * HOUR_MS}));
+    cli.pipe(&["produce", "orders", "--json"], lines(records).as_bytes()).exits(0);
+    for offset in 0..5 {
+        done(cli, &format!("topic copy orders replayed --offset {offset}:+1 --append"));
+    }
+    assert_eq!(done(cli, "consume replayed --offset @-6h:@-2h").text(), "5\n3\n");
+    Ok(())
+}
+
+#[test]
+fn a_resumed_copy_keeps_the_end_of_its_first_run() -> Result<()> {
+    let bench = bench()?;
+    let (cli, runtime) = (&bench.cli, tokio::runtime::Runtime::new()?);
+    numbers(cli, "orders", 3);
+    let mut producer = runtime.block_on(super::open_transaction(&bench.broker, "orders"))?;
+    let line = "topic copy orders part --offset 1:end";
+    let mut first = isolated(program("tidemark"));
+    let mut first = first.args(["-b", &bench.broker.address()]).args(line.split(' ')).spawn()?;
+    eventually("the first run waits", || Ok(run(cli, "consume part -e").text() == "1\n2\n"))?;
+    first.kill()?;
+    first.wait()?;
+    runtime.block_on(producer.commit())?;
+    done(cli, "produce orders --value later");
+    done(cli, line);
+    assert_eq!(done(cli, "consume part -e").text(), "1\n2\nopen\n");
+    Ok(())
+}
+
+#[test]
 fn nothing_is_appended_that_retention_would_delete_at_once() -> Result<()> {
     let bench = bench()?;
     let cli = &bench.cli;
@@ -90,6 +128,7 @@ fn columns_are_chosen_or_come_from_the_schema() -> Result<()> {
     let table = done(cli, "consume orders -e -o csv --columns @offset,@key,coupon")
         .text()
         .replace('\r', "");
+    done(cli, "consume orders -e -o csv --columns id,cupon").says(&["`cupon`"]);
     assert_eq!(table, "offset,key,coupon\n0,k,\n1,k,'=A1\n");
     Ok(())
 }

@@ -209,7 +209,7 @@ fn a_copy_skips_aborted_records_and_remembers_a_hole() -> Result<()> {
     let client = runtime.block_on(Client::connect(ClientConfig::new(broker.address())))?;
     let mut producer =
         runtime.block_on(client.transactional_producer(TransactionalConfig::new("one")))?;
-    let begin = |producer: &mut tidemark_client::TransactionalProducer| {
+    let begin = |producer: &mut TransactionalProducer| {
         producer.begin()?;
         let record = ProducerRecord::to("t").value("in a transaction");
         runtime.block_on(async { anyhow::Ok(producer.send(record).await?.await.map(drop)?) })

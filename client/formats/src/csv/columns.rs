@@ -32,6 +32,7 @@ impl FromStr for Column {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
+        let text = text.trim();
         match text.strip_prefix('@') {
             None if text.is_empty() => Err("a column needs a name".to_owned()),
             None => Ok(Self::Field(text.to_owned())),
@@ -58,26 +59,35 @@ impl Column {
 }
 
 #[derive(Clone, Debug)]
-pub struct Columns(Vec<Column>);
+pub struct Columns {
+    all: Vec<Column>,
+    /// The chosen fields that no value has had. `None`: there was no value yet.
+    unseen: Option<Vec<String>>,
+}
 
 impl Columns {
     pub fn new(columns: Vec<Column>) -> Self {
-        Self(columns)
+        Self { all: columns, unseen: None }
+    }
+
+    /// The chosen fields that no value has had, perhaps because they are misspelt.
+    pub fn unseen(&self) -> &[String] {
+        self.unseen.as_deref().unwrap_or_default()
     }
 
     /// Appends the line that names the columns. A part that has the name of a chosen field gets the prefix `record_`.
     pub fn push_header(&self, out: &mut Vec<u8>) {
         let name = |column: &Column| {
             let field = Column::Field(column.name().to_owned());
-            let prefix = if *column != field && self.0.contains(&field) { "record_" } else { "" };
+            let prefix = if *column != field && self.all.contains(&field) { "record_" } else { "" };
             format!("{prefix}{}", column.name())
         };
-        push_texts(self.0.iter().map(name).collect::<Vec<_>>().iter().map(String::as_str), out);
+        push_texts(self.all.iter().map(name).collect::<Vec<_>>().iter().map(String::as_str), out);
     }
 
     /// Appends a record's row. What it lacks is an empty cell, as all fields of a tombstone are.
     pub fn push_row(
-        &self,
+        &mut self,
         topic: &str,
         partition: PartitionIndex,
         record: &Record,
@@ -86,11 +96,17 @@ impl Columns {
         fn text(bytes: Option<&[u8]>) -> Result<&str, RowError> {
             str::from_utf8(bytes.unwrap_or_default()).map_err(|_| RowError::NotText)
         }
-        let has_fields = self.0.iter().any(|column| matches!(column, Column::Field(_)));
+        let has_fields = self.all.iter().any(|column| matches!(column, Column::Field(_)));
         let fields: Fields<'_> = match record.value.as_deref().filter(|_| has_fields) {
             Some(value) => serde_json::from_slice(value).map_err(|_| RowError::NoFields)?,
             None => Fields(Vec::new()),
         };
+        if record.value.is_some() {
+            let named = self.all.iter().filter(|column| matches!(column, Column::Field(_)));
+            let unseen =
+                self.unseen.get_or_insert_with(|| named.map(|it| it.name().to_owned()).collect());
+            unseen.retain(|name| fields.get(name).is_none());
+        }
         let time = jiff::Timestamp::from_millisecond(record.timestamp_ms).ok();
         let time = time.filter(|_| record.timestamp_ms != NO_TIMESTAMP);
         let cell = |column: &Column| -> Result<Cow<'_, str>, RowError> {
@@ -104,7 +120,7 @@ impl Columns {
                 Column::Field(name) => value_cell(fields.get(name)),
             })
         };
-        let cells = self.0.iter().map(cell).collect::<Result<Vec<_>, _>>()?;
+        let cells = self.all.iter().map(cell).collect::<Result<Vec<_>, _>>()?;
         push_row(cells.into_iter(), out);
         Ok(())
     }
@@ -115,7 +131,7 @@ mod tests {
     use super::*;
 
     fn csv(columns: &str, value: Option<&'static str>) -> Result<String, RowError> {
-        let columns = Columns::new(columns.split(',').map(|it| it.parse().unwrap()).collect());
+        let mut columns = Columns::new(columns.split(',').map(|it| it.parse().unwrap()).collect());
         let (key, value) = (Some("=k".into()), value.map(Into::into));
         let record = Record { offset: 7, timestamp_ms: 1_500, key, value, headers: Vec::new() };
         let mut out = Vec::new();

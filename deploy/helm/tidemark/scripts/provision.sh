@@ -80,7 +80,7 @@ update_passwords() {
       exit 2
     elif grep -qxF "$name" <<< "$existing" && ! password_is_current "$name" "$password"; then
       # Only if it changed, because this disconnects the user's clients.
-      tidemark user password "$name" --password < "$password"
+      tidemark user password "$name" --password < "$password" || { status=$? && echo "cannot set the password from the Secret of user $name"; }
     fi
   done
 }
@@ -107,7 +107,8 @@ if require_consent "$provisioning/plan"; then
 else
   status=2
 fi
-# Also after a refusal of the topics, so that a removed user loses its access.
+# Whatever else is refused, a removed user loses its access.
+apply_users || status=$?
 update_passwords
-apply_users
-exit "$status"
+# A retry cannot cure a conflict, whose exit code is 4.
+exit $((status == 4 ? 2 : status))

@@ -76,6 +76,7 @@ pub(super) enum Change {
     DeleteSchema {
         subject: String,
         version: u32,
+        id: u32,
     },
     CreateUser {
         name: String,
@@ -84,6 +85,8 @@ pub(super) enum Change {
     /// A deletion takes all the user's ACLs, so its `denials` are added again with it.
     DeleteUser {
         name: String,
+        /// They tell it from an earlier user of that name.
+        salts: Vec<String>,
         denials: Vec<Rule>,
     },
     AddRule(Rule),
@@ -149,7 +152,7 @@ impl Change {
             Self::RegisterSchema { subject, version, .. } => {
                 of(Create, "schema", subject, vec![format!("version {version}")])
             }
-            Self::DeleteSchema { subject, version } => {
+            Self::DeleteSchema { subject, version, .. } => {
                 of(Delete, "schema", subject, vec![format!("version {version}")])
             }
             Self::CreateUser { name, .. } => of(Create, "user", name, Vec::new()),

@@ -106,7 +106,7 @@ impl Execution<'_> {
             Change::CreateUser { name, .. } => {
                 changes.set_verifiers.extend(self.secrets[&name].verifiers(&name));
             }
-            Change::DeleteUser { name, denials } => {
+            Change::DeleteUser { name, denials, .. } => {
                 changes.remove_users.push(name);
                 changes.add_rules.extend(denials);
             }
@@ -163,7 +163,7 @@ async fn make(admin: &Admin, change: &Change, defaults_mode: DefaultsMode) -> Re
         Change::RegisterSchema { subject, definition, .. } => {
             admin.register_schema(subject, definition.clone()).await?;
         }
-        Change::DeleteSchema { subject, version } => {
+        Change::DeleteSchema { subject, version, .. } => {
             let (subject, versions) = (subject.clone(), Versions::One(*version));
             admin.registry(RegistryCall::Delete { subject, versions, permanent: false }).await?;
         }

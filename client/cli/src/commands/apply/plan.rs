@@ -8,7 +8,12 @@
 
 mod access;
 
-use tidemark_protocol::messages::TopicSettings;
+use std::collections::BTreeSet;
+
+use tidemark_protocol::{
+    messages::TopicSettings,
+    queue::{ACCEPTS_DEAD_LETTERS, setting::DEAD_LETTER_TOPIC},
+};
 
 use super::{
     change::{Change, Edit, Edits},
@@ -96,11 +101,59 @@ impl Plan {
                 plan.add(Stage::Groups, Change::AlterGroup { name: name.clone(), edits }, at);
             }
         }
+        plan.check_dead_letters(wanted, present, options)?;
         if let Some(existing) = &present.access {
             plan.change_access(wanted, existing, options.prunes)?;
         }
         plan.steps.sort_by_key(|step| step.stage);
         Ok(plan)
+    }
+
+    /// A group's topic for dead letters has to accept them, unless the plan changes neither of the two.
+    fn check_dead_letters(
+        &self,
+        wanted: &Wanted,
+        present: &Present,
+        options: Options,
+    ) -> Result<(), CliError> {
+        let (mut groups, mut topics) = (BTreeSet::new(), BTreeSet::new());
+        for step in &self.steps {
+            match &step.change {
+                Change::AlterGroup { name, .. } => groups.insert(name),
+                Change::CreateTopic { name, .. }
+                | Change::AlterTopic { name, .. }
+                | Change::DeleteTopic { name, .. } => topics.insert(name),
+                _ => false,
+            };
+        }
+        for (group, Defined { value: settings, at }) in &wanted.groups {
+            let topic =
+                settings.get(DEAD_LETTER_TOPIC).map(|it| &it.value.0).filter(|it| !it.is_empty());
+            let Some(topic) = topic.filter(|it| groups.contains(group) || topics.contains(it))
+            else {
+                continue;
+            };
+            let stored = present
+                .topics
+                .get(topic)
+                .and_then(|it| it.settings.as_ref()?.get(ACCEPTS_DEAD_LETTERS));
+            let accepts = match wanted.topics.get(topic).map(|it| &it.value) {
+                // Who may not read its settings leaves the check to the broker.
+                None if present.topics.get(topic).is_some_and(|it| it.settings.is_none()) => {
+                    continue;
+                }
+                None => stored,
+                Some(defined) if defined.absent => None,
+                Some(defined) => {
+                    let own = defined.settings.get(ACCEPTS_DEAD_LETTERS).map(|it| &it.value.0);
+                    own.or(stored.filter(|_| options.merges_topics))
+                }
+            };
+            if accepts.is_none_or(|value| value != "true") {
+                return Err(at.error(format!("the dead letters of {group} need a topic {topic} with `{ACCEPTS_DEAD_LETTERS}: true`")));
+            }
+        }
+        Ok(())
     }
 
     fn add(&mut self, stage: Stage, change: Change, at: &Origin) {
@@ -235,6 +288,18 @@ mod tests {
         }
         let deletion = exact("topics: {gone: {absent: true}, t: {absent: true}, u: {}}").unwrap();
         assert_eq!(deletion, ["Create topic ", "Delete topic "]);
+    }
+
+    #[test]
+    fn dead_letters_need_a_topic_that_accepts_them() {
+        let with = |topics: &str| {
+            let text = format!("groups: {{g: {{{DEAD_LETTER_TOPIC}: t}}}}\ntopics: {topics}");
+            planned(&text, Options::default()).map(drop)
+        };
+        for topics in ["{}", "{t: {}}", "{t: {absent: true}}"] {
+            assert_eq!(with(topics), Err(Exit::Usage), "{topics}");
+        }
+        assert_eq!(with(&format!("{{t: {{settings: {{{ACCEPTS_DEAD_LETTERS}: true}}}}}}")), Ok(()));
     }
 
     #[test]

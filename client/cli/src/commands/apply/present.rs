@@ -63,7 +63,8 @@ impl Present {
         if wanted.topic_defaults.is_some() {
             present.topic_defaults = topic_defaults(admin).await?;
         }
-        if !wanted.topics.is_empty() {
+        // A group may name a topic for its dead letters.
+        if !wanted.topics.is_empty() || !wanted.groups.is_empty() {
             let metadata = admin.newest_metadata(None).await?.topics;
             let settings = match admin.own_settings(ResourceKind::Topic).await {
                 Err(error) if is_old_release(&error) => {

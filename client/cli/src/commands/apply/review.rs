@@ -9,6 +9,7 @@ use tidemark_formats::{
     topic_changes,
 };
 use tidemark_protocol::{
+    TopicId,
     messages::{
         Operation, RegistryCall, RegistryMode, ResourceKind, SchemaDefinition, TopicSettings,
         Versions, state_digest,
@@ -29,7 +30,7 @@ use crate::exit::{CliError, Exit};
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Risk {
     pub(super) reasons: Vec<String>,
-    /// It covers the old and the new values, so it confirms no other change. `None`: there is no reason.
+    /// It covers the object's identity and its old and new values, so it confirms no other change. `None`: there is no reason.
     pub(super) code: Option<String>,
 }
 
@@ -102,19 +103,16 @@ pub(super) fn values(edits: &Edits) -> std::collections::BTreeMap<String, Option
 struct Review<'a> {
     admin: &'a Admin,
     defaults: Option<&'a Edits>,
-    new_topics: BTreeSet<&'a str>,
     /// The subjects that get versions.
     growing: BTreeSet<&'a str>,
 }
 
 impl<'a> Review<'a> {
     fn new(admin: &'a Admin, plan: &'a Plan) -> Self {
-        let (new_topics, growing) = Default::default();
-        let mut review = Self { admin, defaults: None, new_topics, growing };
+        let mut review = Self { admin, defaults: None, growing: BTreeSet::new() };
         for step in &plan.steps {
             match &step.change {
                 Change::TopicDefaults(edits) => review.defaults = Some(edits),
-                Change::CreateTopic { name, .. } => review.new_topics.extend([&**name]),
                 Change::RegisterSchema { subject, .. } => review.growing.extend([&**subject]),
                 Change::ImportSchema(entry) => review.growing.extend([&*entry.version.subject]),
                 _ => {}
@@ -127,15 +125,17 @@ impl<'a> Review<'a> {
         let admin = self.admin;
         match &step.change {
             Change::TopicDefaults(edits) => return self.topic_defaults(edits).await,
-            Change::AlterTopic { name, edits, .. } => return self.alter_topic(name, edits).await,
+            Change::AlterTopic { name, id, edits } => {
+                return self.alter_topic(name, *id, edits).await;
+            }
             change @ Change::CreateTopic { .. } => {
                 admin.create_topic(new_topic(change).validate_only()).await?;
             }
-            Change::AddPartitions { name, before, after, .. } => {
+            Change::AddPartitions { name, id, before, after } => {
                 admin.add_partitions(name, *after, true).await?;
                 let topic = admin.describe_topic(name).await?;
                 let assessment = consent::assess(admin, &topic, TopicChange::MorePartitions).await;
-                return Ok(Risk::new(assessment.reasons, &(name, before, after)));
+                return Ok(Risk::new(assessment.reasons, &(id, before, after)));
             }
             Change::DeleteTopic { name, id } => {
                 self.require(Operation::Delete, ResourceKind::Topic, name).await?;
@@ -161,15 +161,15 @@ impl<'a> Review<'a> {
                     return Err(CliError::new(Exit::Conflict, why));
                 }
             }
-            Change::DeleteSchema { subject, version } => {
+            Change::DeleteSchema { subject, version, id } => {
                 self.require_of_subject(Operation::Delete, subject).await?;
                 return Ok(Risk::because(
                     "producers can no longer use this version",
-                    &(subject, version),
+                    &(subject, version, id),
                 ));
             }
-            Change::DeleteUser { name, .. } => {
-                return Ok(Risk::because("its clients can no longer log in", name));
+            Change::DeleteUser { name, salts, .. } => {
+                return Ok(Risk::because("its clients can no longer log in", &(name, salts)));
             }
             Change::CreateUser { .. }
             | Change::AddRule(_)
@@ -216,7 +216,7 @@ impl<'a> Review<'a> {
         Ok(Risk::new(listed.chain(unlisted).collect(), &values(edits)))
     }
 
-    async fn alter_topic(&self, name: &str, edits: &Edits) -> Result<Risk, CliError> {
+    async fn alter_topic(&self, name: &str, id: TopicId, edits: &Edits) -> Result<Risk, CliError> {
         let (admin, mut changes) = (self.admin, topic_changes(edits));
         // The broker would put in today's defaults for the settings that are reset.
         let mut removed_defaults = Vec::new();
@@ -244,16 +244,13 @@ impl<'a> Review<'a> {
         let topic = admin.describe_topic(name).await?;
         let assessment = consent::assess(admin, &topic, TopicChange::Settings(&after)).await;
         let effective = topic_changes::compare(&TopicChanges::default(), &topic.settings, &after);
-        Ok(Risk::new(assessment.reasons, &(name, effective)))
+        Ok(Risk::new(assessment.reasons, &(id, effective)))
     }
 
     async fn alter_group(&self, name: &str, edits: &Edits) -> Result<(), CliError> {
         self.require(Operation::AlterConfigs, ResourceKind::Group, name).await?;
         let letters = edits.get(DEAD_LETTER_TOPIC).and_then(|edit| edit.after.as_deref());
         let Some(topic) = letters.filter(|topic| !topic.is_empty()) else { return Ok(()) };
-        if !self.new_topics.contains(topic) {
-            self.admin.describe_topic(topic).await?;
-        }
         self.require(Operation::Write, ResourceKind::Topic, topic).await
     }
 

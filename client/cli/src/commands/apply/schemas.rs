@@ -53,7 +53,8 @@ pub(super) async fn plan(admin: &Admin, wanted: &Wanted) -> Result<Vec<Step>, Cl
     let (scopes, mut steps) = Scopes::plan(all_settings(admin).await?, wanted);
     steps.extend(imports(admin, wanted, &listed).await?);
     steps.extend(registrations(admin, wanted, &listed, &scopes).await?);
-    steps.extend(deletions(admin, wanted, &listed).await?);
+    let deletions = deletions(admin, wanted, &listed, &steps).await?;
+    steps.extend(deletions);
     steps.iter().try_for_each(|step| scopes.require_mode(step))?;
     Ok(steps)
 }
@@ -78,7 +79,12 @@ async fn require_visible(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Res
 }
 
 /// A version is deleted after those that refer to it.
-async fn deletions(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Vec<Step>, CliError> {
+async fn deletions(
+    admin: &Admin,
+    wanted: &Wanted,
+    listed: &Listed,
+    earlier: &[Step],
+) -> Result<Vec<Step>, CliError> {
     let mut referrers = BTreeMap::new();
     for (name, Defined { value: subject, .. }) in &wanted.subjects {
         let marked = subject.pinned.iter().map(|it| &it.value.version).filter(|it| it.is_deleted);
@@ -96,6 +102,20 @@ async fn deletions(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Ve
             referrers.insert((name.clone(), version), found.collect::<Vec<_>>());
         }
     }
+    for step in earlier {
+        let (referrer, definition) = match &step.change {
+            Change::RegisterSchema { subject, version, definition, .. } => {
+                ((subject.clone(), *version), definition)
+            }
+            Change::ImportSchema(entry) if !entry.version.is_deleted => {
+                (entry.key(), &entry.definition)
+            }
+            _ => continue,
+        };
+        for key in references(&referrer.0, definition) {
+            referrers.entry(key).and_modify(|found| found.push(referrer.clone()));
+        }
+    }
     for ((name, version), found) in &referrers {
         if let Some((other, _)) = found.iter().find(|key| !referrers.contains_key(key)) {
             let why = format!("{other} refers to version {version} of {name}");
@@ -105,7 +125,8 @@ async fn deletions(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Ve
     }
     let ordered = transfer::stages(referrers.keys().collect(), |key| referrers[key].clone());
     let deletion = |(subject, version): &(String, u32)| {
-        let change = Change::DeleteSchema { subject: subject.clone(), version: *version };
+        let id = listed[subject][version].id;
+        let change = Change::DeleteSchema { subject: subject.clone(), version: *version, id };
         step(Stage::SchemaDeletions, change, &wanted.subjects[subject].at)
     };
     Ok(ordered.into_iter().flatten().map(deletion).collect())

@@ -158,7 +158,7 @@ impl MessageFormatter for PlainWords {
             }
             Error::Unexpected { expected: "string scalar", .. } => "expected a single value".into(),
             Error::InvalidScalar { ty: "u16" | "u32" | "u64", .. } => {
-                "expected a whole number in the allowed range".into()
+                "expected a whole number in the allowed range, without quotes".into()
             }
             _ => UserMessageFormatter.format_message(error),
         }

@@ -163,6 +163,7 @@ pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliEr
             settings: source.required_settings(args.new.without)?,
             chosen,
             replication_factor: args.new.replication_factor,
+            bounds: copy.selection.bounds(),
         };
         copy.fill(plan).await?
     };
@@ -178,6 +179,7 @@ pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliEr
 impl Copy<'_> {
     async fn fill(&mut self, plan: Plan) -> Result<Option<Exit>, CliError> {
         let mut filler = Filler::prepare(&self.target, plan).await?;
+        self.selection.resume(filler.plan());
         let ends = self.selection.ranges.iter().map(|(_, end)| *end);
         let ranges: Vec<_> = filler.positions().zip(ends).collect();
         self.carry_schemas(&ranges).await?;
@@ -195,19 +197,20 @@ impl Copy<'_> {
     }
 
     async fn append(&mut self) -> Result<Option<Exit>, CliError> {
-        // Otherwise a transaction that is open in FROM would keep this one open, and hold up the consumers of TO.
-        let ranges = self.selection.ranges.iter();
-        let last_offsets = ranges.map(|&(next, end)| (end.saturating_sub(1).max(next), end));
-        if let Some(exit) = self.read(last_offsets.collect(), &mut Discard).await? {
-            return Ok(Some(exit));
-        }
         let timestamps = if self.args.new_timestamps { Timestamps::New } else { Timestamps::Kept };
         let mut appender =
             Appender::open(&self.target, &self.args.to, &self.selection, timestamps).await?;
         if self.is_to_another_cluster() {
             self.carry_schemas(&self.selection.ranges).await?;
         }
-        match self.read(self.selection.ranges.clone(), &mut appender).await {
+        // The transaction begins with its first record, and must not stay open while it waits for one in FROM.
+        let ranges = &self.selection.ranges;
+        let last_offsets = ranges.iter().map(|&(next, end)| (end.saturating_sub(1).max(next), end));
+        let outcome = match self.read(last_offsets.collect(), &mut Discard).await {
+            Ok(None) => self.read(ranges.clone(), &mut appender).await,
+            stopped => stopped,
+        };
+        match outcome {
             Ok(None) => appender.commit(&mut self.report).await.map(|()| None),
             stopped => {
                 appender.abort().await;

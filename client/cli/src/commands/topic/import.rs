@@ -77,6 +77,7 @@ pub(super) async fn run(session: &Session, args: ImportArgs) -> Result<Exit, Cli
         settings: if without.settings { TopicSettings::new() } else { title.settings.clone() },
         chosen,
         replication_factor: args.new.replication_factor,
+        bounds: None,
     };
     let client = session.client().await?;
     let mut report = Transferred::new("imported", &file, &plan.topic, plan.partitions.len());

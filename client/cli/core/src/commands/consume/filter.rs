@@ -65,7 +65,7 @@ enum Part {
 #[derive(Debug, Default)]
 pub struct Filter {
     key: Option<Vec<u8>>,
-    before_ms: Option<TimestampMs>,
+    pub before_ms: Option<TimestampMs>,
     search: Option<(Needle, Vec<Part>)>,
 }
 

@@ -58,8 +58,8 @@ impl Rows {
     }
 
     /// Appends the header of the chosen columns, once.
-    fn begin_chosen(&mut self, out: &mut Vec<u8>) -> Option<&Columns> {
-        let chosen = self.chosen.as_ref()?;
+    fn begin_chosen(&mut self, out: &mut Vec<u8>) -> Option<&mut Columns> {
+        let chosen = self.chosen.as_mut()?;
         if std::mem::take(&mut self.headers) {
             chosen.push_header(out);
         }
@@ -129,6 +129,16 @@ impl Rows {
         }
         let file = BufReader::new(file);
         Ok(Some(Released { file, left: self.held_count, table: self.table.clone() }))
+    }
+}
+
+impl Drop for Rows {
+    fn drop(&mut self) {
+        for name in self.chosen.iter().flat_map(Columns::unseen) {
+            output::note(format_args!(
+                "warning: no record has the top-level field `{name}`, so its column is empty"
+            ));
+        }
     }
 }
 

@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_protocol::{
-    messages::{Permission, Quota, QuotaEntity, ResourceKind, Rule},
+    messages::{Permission, Quota, QuotaEntity, ResourceKind, Rule, UserDescription},
     quantity::counted,
     wildcard,
 };
@@ -125,9 +125,11 @@ fn surplus(wanted: &Wanted, rules: &WantedRules<'_>, present: &Access) -> Vec<Ch
     for rule in all.rules.iter().filter(|rule| rule.permission == Permission::Deny) {
         denials.entry(&rule.user).and_modify(|own| own.push(rule.clone()));
     }
-    let deletion =
-        |(name, denials): (&String, _)| Change::DeleteUser { name: name.clone(), denials };
-    let mut removals: Vec<_> = denials.into_iter().map(deletion).collect();
+    let deletion = |user: &UserDescription| {
+        let denials = denials.remove(&user.name)?;
+        Some(Change::DeleteUser { name: user.name.clone(), salts: user.salts.clone(), denials })
+    };
+    let mut removals: Vec<_> = all.users.iter().filter_map(deletion).collect();
     let of_subjects: Vec<_> = rules.keys().filter(|rule| rule.user.contains('=')).collect();
     let goes_with_user =
         |rule: &Rule| rule.permission == Permission::Allow && users.contains(&rule.user);

@@ -5,7 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tidemark_client::{Client, ProducerRecord, TransactionalConfig, TransactionalProducer};
+use tidemark_client::{
+    Client, ProducerRecord, TransactionError, TransactionalConfig, TransactionalProducer,
+};
 use tidemark_protocol::{TimestampMs, batch::Record, messages::state_digest, quantity::millis};
 
 use super::{Sink, selection::Selection};
@@ -97,8 +99,10 @@ impl Appender {
         if let Err(error) = self.producer.commit().await {
             let hint = if error.is_indeterminate() {
                 "the records may have been appended; look at the topic before you repeat the command"
-            } else {
+            } else if matches!(error, TransactionError::Aborted) {
                 "nothing was appended; a copy has to end within 15 minutes"
+            } else {
+                "nothing was appended"
             };
             self.abort().await;
             return Err(CliError::from(error).with_hint(hint));

@@ -7,7 +7,10 @@ use tidemark_protocol::{Offset, PartitionIndex, batch::Record, messages::state_d
 use crate::{
     commands::{
         consume::{self, Filter, FilterArgs},
-        topic::transfer::source::Source,
+        topic::transfer::{
+            fill::{Bounds, Plan},
+            source::Source,
+        },
     },
     exit::{CliError, Exit},
     position::Range,
@@ -34,6 +37,7 @@ pub(super) struct Selection {
     /// Tells this part of this topic from all others, so that no other copy resumes this one.
     pub(super) id: String,
     filter: Filter,
+    is_whole: bool,
 }
 
 impl Selection {
@@ -45,7 +49,7 @@ impl Selection {
     ) -> Result<Self, CliError> {
         let (filter, mut ranges) = (Filter::new(&args.filter)?, source.partitions.clone());
         if args.offset.is_none() && args.partition.is_empty() && filter.passes_all() {
-            return Ok(Self { ranges, id: source.id.clone(), filter });
+            return Ok(Self { ranges, id: source.id.clone(), filter, is_whole: true });
         }
         let all: Vec<PartitionIndex> = (0..).take(ranges.len()).collect();
         if let Some(missing) = args.partition.iter().find(|index| !all.contains(index)) {
@@ -65,7 +69,17 @@ impl Selection {
             );
         }
         let digest = state_digest(&(&args.offset, &args.partition, args.filter.identity()));
-        Ok(Self { ranges, id: format!("{digest:016x}/{}", source.id), filter })
+        Ok(Self { ranges, id: format!("{digest:016x}/{}", source.id), filter, is_whole: false })
+    }
+
+    pub(super) fn bounds(&self) -> Option<Bounds> {
+        (!self.is_whole).then_some(Bounds { before_ms: self.filter.before_ms })
+    }
+
+    /// Takes over what the first run has made of relative times.
+    pub(super) fn resume(&mut self, plan: &Plan) {
+        self.ranges.clone_from(&plan.partitions);
+        self.filter.before_ms = plan.bounds.and_then(|bounds| bounds.before_ms);
     }
 
     /// For a record at or above the start of its range. The range may end within a batch.

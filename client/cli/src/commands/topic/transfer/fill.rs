@@ -54,6 +54,9 @@ const POSTPONED: [&str; 6] =
     ["retention", "cleanup_policy", "message_timestamp", "key_schema", "value_schema", "confluent"];
 /// Precedes [`Partition::lost`] in a checkpoint.
 const LOST: &str = "lost=";
+/// Precede the end of a partition's range, and [`Bounds::before_ms`].
+const UNTIL: &str = "until=";
+const BEFORE: &str = "before=";
 
 /// What to fill.
 #[derive(Clone, Debug)]
@@ -68,6 +71,30 @@ pub(in crate::commands::topic) struct Plan {
     /// Settings that the user wants instead.
     pub(in crate::commands::topic) chosen: TopicSettings,
     pub(in crate::commands::topic) replication_factor: Option<u16>,
+    /// `None`: all of the origin is wanted, so a later run also takes what it has gained.
+    pub(in crate::commands::topic) bounds: Option<Bounds>,
+}
+
+/// With these, the ends of the partitions stay those of the first run too, whatever time has passed.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::commands::topic) struct Bounds {
+    pub(in crate::commands::topic) before_ms: Option<TimestampMs>,
+}
+
+impl Plan {
+    fn bounds_in_words(&self, partition: PartitionIndex) -> String {
+        self.bounds.map_or_default(|Bounds { before_ms }| {
+            let before = before_ms.map_or_default(|ms| format!(" {BEFORE}{ms}"));
+            format!(" {UNTIL}{}{before}", self.partitions[partition as usize].1)
+        })
+    }
+}
+
+fn labelled<'a, T: std::str::FromStr>(
+    mut words: impl Iterator<Item = &'a str>,
+    label: &str,
+) -> Option<T> {
+    words.find_map(|word| word.strip_prefix(label)?.parse().ok())
 }
 
 /// A topic that is being filled.
@@ -169,6 +196,10 @@ impl Filler {
         Ok(())
     }
 
+    pub(in crate::commands::topic) fn plan(&self) -> &Plan {
+        &self.plan
+    }
+
     /// Whether an earlier run has filled a part.
     pub(in crate::commands::topic) fn is_resumed(&self) -> bool {
         !self.is_new
@@ -223,13 +254,18 @@ impl Filler {
             let numbers = progress.metadata.strip_prefix(&self.plan.origin).ok_or_else(taken)?;
             let mut numbers = numbers.split_whitespace();
             let end = numbers.next().and_then(|end| end.parse().ok()).ok_or_else(taken)?;
-            let lost = numbers.clone().find_map(|word| word.strip_prefix(LOST)?.parse().ok());
+            let (lost, until) = (labelled(numbers.clone(), LOST), labelled(numbers.clone(), UNTIL));
+            let before_ms = labelled(numbers.clone(), BEFORE);
             let oldest_ms = numbers.next().and_then(|oldest_ms| oldest_ms.parse().ok());
             self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
             let partition = self.partitions.get_mut(one.partition.partition as usize);
             let partition = partition.ok_or_else(taken)?;
             (partition.next, partition.end) = (progress.offset, end);
             partition.lost = lost.unwrap_or(0);
+            if let Some(until) = until {
+                self.plan.partitions[one.partition.partition as usize].1 = until;
+                self.plan.bounds = Some(Bounds { before_ms });
+            }
             found += 1;
         }
         if found == 0 && self.ends().await?.iter().all(|end| *end == 0) && is_untouched(known) {
@@ -398,8 +434,11 @@ impl Filler {
             offset: progress.next,
             leader_epoch: None,
             metadata: format!(
-                "{} {} {oldest_ms} {LOST}{}",
-                self.plan.origin, progress.end, progress.lost
+                "{} {} {oldest_ms} {LOST}{}{}",
+                self.plan.origin,
+                progress.end,
+                progress.lost,
+                self.plan.bounds_in_words(partition)
             ),
         });
         let offsets: Vec<OffsetToCommit> = offsets.collect();
