@@ -69,7 +69,8 @@ class Chart(unittest.TestCase):
         [guard] = [job for name, job in jobs(resources).items() if "guard" in name]
         variables = guard["spec"]["template"]["spec"]["containers"][0]["env"]
         lines = [one["value"] for one in variables if one["name"].startswith("topic_definition_")]
-        self.assertEqual(list(yaml.safe_load_all("\n".join(lines))), [{"topics": {name: topics[name]}} for name in sorted(topics)])
+        expected = [{"topics": {name: topics[name]}} for name in sorted(topics)]
+        self.assertEqual(list(yaml.safe_load_all("\n".join(lines))), expected)
         self.assertEqual(["{}", *lines], resources["ConfigMap/shop-tidemark-provisioning"]["data"]["plan"].splitlines())
 
     def test_users_are_defined_without_their_secrets(self) -> None:

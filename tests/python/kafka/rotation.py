@@ -1,9 +1,9 @@
-"""`python3 rotation.py BOOTSTRAP`: for each line `NAME PASSWORD` of its input, the librdkafka producers of that name write a record
-with each mechanism. Prints `delivered`, `refused`, or the outcomes if they differ."""
+"""`python3 rotation.py BOOTSTRAP`: for each line `NAME PASSWORD` of its input, the librdkafka producers of that name write
+a record with each mechanism. Prints `delivered`, `refused`, or the outcomes if they differ."""
 
 import sys
 
-import common  # noqa: F401: its deadline
+import common  # noqa: F401 (for its deadline)
 from confluent_kafka import Producer
 from reports import MECHANISMS, Login, Place
 

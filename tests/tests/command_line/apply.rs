@@ -278,6 +278,31 @@ fn no_code_confirms_a_change_of_an_object_that_was_created_again() -> Result<()>
 }
 
 #[test]
+fn no_code_for_defaults_covers_a_topic_that_was_created_again() -> Result<()> {
+    let bench = bench()?;
+    let (cli, file) = (&bench.cli, "topic_defaults: {retention_ms: 1s}");
+    let code = || {
+        done(cli, "topic create t -p 1");
+        done(cli, "produce t --value v");
+        let plan = apply(cli, file, "--dry-run -o json").exits(DRIFT).json();
+        done(cli, "topic delete t --yes");
+        plan["confirmation"].clone()
+    };
+    assert_ne!(code(), code());
+    Ok(())
+}
+
+#[test]
+fn a_topic_keeps_accepting_the_dead_letters_of_a_group_in_another_file() -> Result<()> {
+    let bench = bench()?;
+    let both = "topics: {dead: {settings: {errors.deadletterqueue.group.enable: true}}}\n\
+                groups: {jobs: {errors.deadletterqueue.topic.name: dead}}";
+    apply(&bench.cli, both, "").exits(0);
+    apply(&bench.cli, "topics: {dead: {}}", "").exits(2).says(&["dead letters of jobs"]);
+    Ok(())
+}
+
+#[test]
 fn a_schema_keeps_its_id_or_is_refused() -> Result<()> {
     let bench = bench()?;
     let file = |subject: &str, fields| {

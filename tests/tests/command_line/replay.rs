@@ -36,6 +36,7 @@ fn a_replay_appends_to_an_existing_topic_and_to_its_own() -> Result<()> {
     assert_eq!(done(cli, "consume retry -e").text(), lines([0, 1, 7, 8, 9]));
     done(cli, "topic copy retry retry --append");
     assert_eq!(done(cli, "consume retry -e").text(), lines([0, 1, 7, 8, 9]).repeat(2));
+    run(cli, "topic copy retry retry --offset -3 --append").exits(2).says(&["from the end"]);
     run(cli, "topic copy orders missing --append").exits(3);
     Ok(())
 }

@@ -200,10 +200,13 @@ fn the_chart_deletes_records_only_with_the_code_of_that_change() -> Result<()> {
     assert_eq!(partitions(), 2);
 
     create_aged(cli, "later", "retention_ms=30d")?;
+    done(cli, "user create former --consume orders");
+    fs::write(dir.path().join("provisioning/managed"), "former")?;
     fs::write(
         dir.path().join("provisioning/plan"),
         "topics: {later: {settings: {retention_ms: 9d}}}",
     )?;
     assert_ne!(code(&job("provision", &codes, "", "")?, "confirmTopicChanges")?, codes);
+    assert_eq!(done(cli, "user list -o name").text(), "", "a refusal keeps no former user");
     Ok(())
 }

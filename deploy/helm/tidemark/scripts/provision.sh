@@ -77,7 +77,7 @@ update_passwords() {
     password=/etc/tidemark/passwords/$name
     if [[ ! -f $password ]]; then
       echo "the Secret of user $name has been deleted; run \`helm upgrade\` to generate a new password"
-      exit 2
+      status=2
     elif grep -qxF "$name" <<< "$existing" && ! password_is_current "$name" "$password"; then
       # Only if it changed, because this disconnects the user's clients.
       tidemark user password "$name" --password < "$password" || { status=$? && echo "cannot set the password from the Secret of user $name"; }
@@ -85,13 +85,21 @@ update_passwords() {
   done
 }
 
-# The scope has every user that the values have ever listed, so those that they no longer list are deleted.
+# apply_users FILE NAME...: gives these users exactly what the file defines for them.
 apply_users() {
-  local managed='' names
+  local file=$1
+  shift
+  (($# == 0)) || echo "scope: {users: [$(printf '"%s",' "$@")]}" | tidemark apply "$file" - --prune --yes
+}
+
+# This is a step of its own, so that no refusal of the values keeps their access alive.
+delete_former_users() {
+  local name managed='' former=()
   [[ ! -f $provisioning/managed ]] || managed=$(< "$provisioning/managed")
-  read -r -a names <<< "$USERS $managed"
-  [[ ${#names[@]} != 0 ]] || return 0
-  echo "scope: {users: [$(printf '"%s",' "${names[@]}")]}" | tidemark apply "$provisioning/access" - --prune --yes
+  for name in $managed; do
+    [[ " $USERS " == *" $name "* ]] || former+=("$name")
+  done
+  apply_users <(echo '{}') "${former[@]}"
 }
 
 shopt -s nullglob
@@ -107,8 +115,9 @@ if require_consent "$provisioning/plan"; then
 else
   status=2
 fi
-# Whatever else is refused, a removed user loses its access.
-apply_users || status=$?
+delete_former_users
+# shellcheck disable=SC2086 # The names have no blanks or wildcards.
+apply_users "$provisioning/access" $USERS || status=$?
 update_passwords
 # A retry cannot cure a conflict, whose exit code is 4.
 exit $((status == 4 ? 2 : status))

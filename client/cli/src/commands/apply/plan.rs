@@ -126,13 +126,18 @@ impl Plan {
                 _ => false,
             };
         }
-        for (group, Defined { value: settings, at }) in &wanted.groups {
-            let topic =
-                settings.get(DEAD_LETTER_TOPIC).map(|it| &it.value.0).filter(|it| !it.is_empty());
-            let Some(topic) = topic.filter(|it| groups.contains(group) || topics.contains(it))
-            else {
+        let listed = wanted.groups.iter().filter_map(|(group, it)| {
+            Some((group, &it.value.get(DEAD_LETTER_TOPIC)?.value.0, &it.at))
+        });
+        let others = present.groups.iter().filter(|(group, _)| !wanted.groups.contains_key(*group));
+        let others = others.filter_map(|(group, settings)| {
+            let topic = settings.get(DEAD_LETTER_TOPIC)?;
+            Some((group, topic, &wanted.topics.get(topic)?.at))
+        });
+        for (group, topic, at) in listed.chain(others) {
+            if topic.is_empty() || !(groups.contains(group) || topics.contains(topic)) {
                 continue;
-            };
+            }
             let stored = present
                 .topics
                 .get(topic)

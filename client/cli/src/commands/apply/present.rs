@@ -63,7 +63,7 @@ impl Present {
         if wanted.topic_defaults.is_some() {
             present.topic_defaults = topic_defaults(admin).await?;
         }
-        // A group may name a topic for its dead letters.
+        // A group may name a topic for its dead letters, so each kind needs the other.
         if !wanted.topics.is_empty() || !wanted.groups.is_empty() {
             let metadata = admin.newest_metadata(None).await?.topics;
             let settings = match admin.own_settings(ResourceKind::Topic).await {
@@ -75,9 +75,10 @@ impl Present {
                 settings => settings?,
             };
             present.topics = topics(metadata, settings);
-        }
-        if !wanted.groups.is_empty() {
-            present.groups = admin.own_settings(ResourceKind::Group).await?;
+            present.groups = match admin.own_settings(ResourceKind::Group).await {
+                Err(error) if is_old_release(&error) && wanted.groups.is_empty() => BTreeMap::new(),
+                groups => groups?,
+            };
         }
         if wanted.has_access() {
             present.access = Some(access(session, admin).await?);

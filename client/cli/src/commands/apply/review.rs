@@ -213,7 +213,10 @@ impl<'a> Review<'a> {
             u64::from(preview.topics_at_risk).saturating_sub(preview.at_risk.len() as u64);
         let unlisted =
             (unlisted > 0).then(|| format!("{} can lose records", counted(unlisted, "more topic")));
-        Ok(Risk::new(listed.chain(unlisted).collect(), &values(edits)))
+        let names = preview.at_risk.iter().map(|it| it.name.clone()).collect();
+        let topics = self.admin.newest_metadata(Some(names)).await?.topics;
+        let ids: BTreeSet<_> = topics.iter().map(|topic| topic.id).collect();
+        Ok(Risk::new(listed.chain(unlisted).collect(), &(values(edits), ids)))
     }
 
     async fn alter_topic(&self, name: &str, id: TopicId, edits: &Edits) -> Result<Risk, CliError> {

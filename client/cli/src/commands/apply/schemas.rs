@@ -253,7 +253,8 @@ async fn registrations(
             pinned.any(|it| it.value.version.version == *number)
         };
         let is_known = |key: &(String, u32)| {
-            exists(listed, key) || numbered.contains_key(key) || is_pinned(key)
+            let stored = listed.get(&key.0).and_then(|versions| versions.get(&key.1));
+            stored.is_some_and(|it| !it.is_deleted) || numbered.contains_key(key) || is_pinned(key)
         };
         if let Some((subject, number)) = references(name, &version.value).find(|key| !is_known(key))
         {

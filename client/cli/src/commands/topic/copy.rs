@@ -147,6 +147,9 @@ pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliEr
     if args.from == args.to && client.cluster_id() == target.cluster_id() && !args.append {
         return Err(CliError::usage("a topic cannot be copied to itself"));
     }
+    if args.from == args.to && client.cluster_id() == target.cluster_id() {
+        args.selection.require_repeatable()?;
+    }
     let source = Source::describe(&client, &args.from).await?;
     let selection = Selection::new(&client, &args.from, &source, &args.selection).await?;
     let verb = if args.append { "appended" } else { "copied" };

@@ -13,7 +13,7 @@ use crate::{
         },
     },
     exit::{CliError, Exit},
-    position::Range,
+    position::{Point, Range},
     session,
 };
 
@@ -29,6 +29,24 @@ pub(super) struct SelectionArgs {
 
     #[command(flatten)]
     filter: FilterArgs,
+}
+
+impl SelectionArgs {
+    /// For a copy to its own topic. An interrupted one moves the end, with records that are aborted.
+    pub(super) fn require_repeatable(&self) -> Result<(), CliError> {
+        let range = Range::parse(self.offset.as_deref().unwrap_or("start"), session::now_ms())?;
+        if [range.from, range.to]
+            .into_iter()
+            .flatten()
+            .any(|point| matches!(point, Point::Minus(_)))
+        {
+            return Err(CliError::usage(
+                "a copy to its own topic cannot count from the end, which it moves",
+            )
+            .with_hint("give offsets or times; `tidemark topic describe` shows the end"));
+        }
+        Ok(())
+    }
 }
 
 pub(super) struct Selection {
