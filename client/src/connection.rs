@@ -8,6 +8,7 @@
 //! with a single system call. The reader decodes frames and dispatches them to the callers. Both
 //! exit when the last [`Connection`] is dropped.
 
+mod buffers;
 mod dial;
 mod pending;
 mod reader;

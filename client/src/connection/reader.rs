@@ -2,15 +2,22 @@
 
 use std::sync::Arc;
 
-use bytes::BytesMut;
+use bytes::{BufMut as _, BytesMut};
 use tidemark_protocol::{
     frame::{Frame, FrameDecoder, FrameKind},
     limits::FRAME_BYTES_MAX,
 };
-use tokio::{io::AsyncReadExt, time::sleep_until};
+use tokio::{
+    io::AsyncReadExt,
+    time::{sleep_until, timeout},
+};
 use tokio_util::sync::CancellationToken;
 
-use super::{pending::Pending, stream::Reader};
+use super::{
+    buffers::{Buffers, IDLE_TIME},
+    pending::Pending,
+    stream::Reader,
+};
 
 /// Reads until the connection is lost or `stop` fires. If a subscriber does not take its pushes,
 /// reading stops, and TCP's flow control stops the broker.
@@ -27,15 +34,16 @@ pub(super) async fn run(mut stream: Reader, pending: Arc<Pending>, stop: Cancell
 /// Reads frames until that fails; returns the reason.
 async fn read_frames(stream: &mut Reader, pending: &Pending) -> String {
     let mut decoder = FrameDecoder::new(FRAME_BYTES_MAX);
-    let mut buffer = BytesMut::new();
+    let (mut buffer, mut buffers) = (BytesMut::new(), Buffers::default());
     loop {
         match decoder.decode(&mut buffer) {
             Ok(Some(frame)) => {
+                buffers.keep(&mut buffer, frame.payload.len());
                 if let Err(reason) = deliver(frame, pending).await {
                     return reason;
                 }
             }
-            Ok(None) => match stream.read_buf(&mut buffer).await {
+            Ok(None) => match read(stream, &mut buffer, &mut buffers).await {
                 Ok(0) => return "the broker closed it".to_owned(),
                 Ok(_) => {}
                 Err(error) => return error.to_string(),
@@ -43,6 +51,22 @@ async fn read_frames(stream: &mut Reader, pending: &Pending) -> String {
             Err(error) => return format!("the broker violated the protocol: {error}"),
         }
     }
+}
+
+async fn read(
+    stream: &mut Reader,
+    buffer: &mut BytesMut,
+    buffers: &mut Buffers,
+) -> std::io::Result<usize> {
+    let bytes_max = buffers.make_room(buffer);
+    let buffer = &mut buffer.limit(bytes_max);
+    if !buffers.is_empty() {
+        match timeout(IDLE_TIME, stream.read_buf(buffer)).await {
+            Ok(outcome) => return outcome,
+            Err(_idle) => *buffers = Buffers::default(),
+        }
+    }
+    stream.read_buf(buffer).await
 }
 
 async fn deliver(frame: Frame, pending: &Pending) -> Result<(), String> {
