@@ -18,7 +18,7 @@ ADMINISTRATIVE = {
         """abort_transaction add_partitions alter_topic change_access change_broker change_mirror change_queue_records
         change_quorum commit_offsets commit_redrive create_topic delete_group delete_offsets delete_records delete_topic
         elect_leaders pin_level queue_settings raise_level reassign_partitions registry remove_member restore rotate_password
-    seek_group undo_seek
+        seek_group undo_seek
         commit_transactional_offsets mark_redriven topic_defaults write_markers balancer""",
     ),
     *names(
