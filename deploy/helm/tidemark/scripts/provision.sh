@@ -120,4 +120,4 @@ delete_former_users
 apply_users "$provisioning/access" $USERS || status=$?
 update_passwords
 # A retry cannot cure a conflict, whose exit code is 4.
-exit $((status == 4 ? 2 : status))
+((status == 0)) || exit $((status == 4 ? 2 : status))
