@@ -143,7 +143,7 @@ fn after_a_wrong_retention(cli: &Cli) -> Result<()> {
     let report = restore(at_ms).exits(0).json();
     assert!(report["topics"][0]["suspended"].to_string().contains("retention_ms"), "{report}");
     let altered = done(cli, "topic alter before -s retention_ms=2d -s segment_bytes=4MiB --yes");
-    assert!(altered.text().contains("3145728"), "{}", altered.text());
+    assert!(altered.text().contains("3MiB"), "{}", altered.text());
     assert_holds(cli, "before", 0..100);
 
     // The same restore can be repeated, and another one is refused.
