@@ -164,18 +164,27 @@ async fn run_sessions<F: Format, T>(
     let name =
         config.instance.clone().unwrap_or_else(|| format!("{:016x}", crate::tasks::random_u64()));
     let id = format!("{}-{name}", config.group);
-    let mut backoff = client.cluster.backoff();
+    let (mut backoff, mut if_stopped) = (client.cluster.backoff(), Ok(()));
     loop {
         let opening = Committer::open(client, config, guarantee, &id);
-        let Some(committer) = stopping.run_until_cancelled(opening).await else { return Ok(()) };
+        let Some(committer) = stopping.run_until_cancelled(opening).await else {
+            return if_stopped;
+        };
         let outcome = match committer {
-            Ok(committer) => Session::new(client, config, committer).run(handler, stopping).await,
+            Ok(committer) => {
+                // Only a session that has failed is followed by another.
+                if_stopped = Err(RunError::Unconfirmed);
+                Session::new(client, config, committer).run(handler, stopping).await
+            }
             Err(error) => Err(error),
         };
         match outcome {
             Err(error) if error.is_retriable() && !stopping.is_cancelled() => {
                 tracing::warn!(group = config.group, %error, "starting again at the committed offsets");
-                tokio::time::sleep(backoff.after_failure()).await;
+                // The next session gives up the input of a refused output, so it has nothing to wait for.
+                if !matches!(error, RunError::Output(_)) {
+                    tokio::time::sleep(backoff.after_failure()).await;
+                }
             }
             outcome => return outcome,
         }

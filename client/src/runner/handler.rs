@@ -9,7 +9,7 @@ use std::{
 use tidemark_protocol::backoff::Schedule;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
-use tracing::Instrument as _;
+use tracing::{Instrument as _, Span};
 
 use super::{
     OnFailure, RunError,
@@ -45,16 +45,30 @@ pub(super) struct Handler<F, Call, T> {
 
 /// The records with an output that a broker has refused. The next session gives them up.
 #[derive(Debug, Default)]
-pub(super) struct Refused(Mutex<BTreeMap<Input, ProduceError>>);
+pub(super) struct Refused(Mutex<BTreeMap<Input, Refusal>>);
+
+#[derive(Clone, Debug)]
+struct Refusal {
+    error: ProduceError,
+    /// Each session until the commit passes the record again.
+    is_reported: bool,
+}
 
 impl Refused {
     pub(super) fn add(&self, input: Input, error: ProduceError) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(input, error);
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(input, Refusal { error, is_reported: false });
     }
 
-    fn find(&self, record: &ConsumedRecord) -> Option<ProduceError> {
-        let refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if refused.is_empty() { None } else { refused.get(&input_of(record)).cloned() }
+    /// The caller reports it, unless that is done.
+    fn find(&self, record: &ConsumedRecord) -> Option<Refusal> {
+        let mut refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let refusal = if refused.is_empty() { None } else { refused.get_mut(&input_of(record)) }?;
+        let found = refusal.clone();
+        refusal.is_reported = true;
+        Some(found)
     }
 
     /// Forgets the records that are committed.
@@ -86,9 +100,13 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
         let &ConsumedRecord { ref topic, partition, offset, .. } = record;
         let span =
             tracing::info_span!("record", group = self.group, topic = &**topic, partition, offset);
-        if let Some(refusal) = self.refused.find(record) {
-            let error = format!("its output was refused: {refusal}").into();
-            return span.in_scope(|| self.give_up(record, error, outputs));
+        if let Some(Refusal { error, is_reported }) = self.refused.find(record) {
+            let error =
+                self.give_up(record, format!("its output was refused: {error}").into(), outputs)?;
+            if !is_reported {
+                self.report(&span, &error);
+            }
+            return Ok(Processed::Finished);
         }
         let (mut failures, mut backoff) = (0, Backoff::new(PAUSES));
         loop {
@@ -115,7 +133,8 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
             self.metrics.failures.increment(1);
             failures += 1;
             if failures >= self.policy.attempts {
-                return span.in_scope(|| self.give_up(record, error, outputs));
+                self.report(&span, &self.give_up(record, error, outputs)?);
+                return Ok(Processed::Finished);
             }
             tracing::warn!(parent: &span, %error, failures, "the record has failed, and is tried again");
             if stop.run_until_cancelled(sleep(backoff.after_failure())).await.is_none() {
@@ -133,26 +152,33 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
         Ok((self.collect)(returned))
     }
 
+    fn report(&self, span: &Span, error: &BoxError) {
+        self.metrics.skipped.increment(1);
+        if let OnFailure::DeadLetter(target) = &self.policy.on_failure {
+            tracing::error!(parent: span, %error, "the record has failed for good, and is sent to {target}");
+        } else {
+            tracing::error!(parent: span, %error, "the record has failed for good, and is skipped");
+        }
+    }
+
+    /// Returns the error to report, unless it ends the run.
     fn give_up(
         &self,
         record: &ConsumedRecord,
         error: BoxError,
         outputs: &mut Vec<Output>,
-    ) -> Result<Processed, RunError> {
+    ) -> Result<BoxError, RunError> {
         let ConsumedRecord { topic, partition, offset, key, value, headers, .. } = record.clone();
         match &self.policy.on_failure {
             OnFailure::Stop => {
                 return Err(RunError::Record { topic, partition, offset, source: error });
             }
-            OnFailure::Skip => {
-                tracing::error!(%error, "the record has failed for good, and is skipped");
-            }
+            OnFailure::Skip => {}
             OnFailure::DeadLetter(target) => {
                 let mut reason = error.to_string();
                 reason.truncate(reason.floor_char_boundary(REASON_BYTES_MAX));
                 let letter =
                     ProducerRecord { key, value, headers, ..ProducerRecord::to(target.clone()) };
-                tracing::error!(%error, "the record has failed for good, and is sent to {target}");
                 let letter = letter
                     .header("__dlq.errors.topic", topic.to_string())
                     .header("__dlq.errors.partition", partition.to_string())
@@ -166,7 +192,6 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
                 });
             }
         }
-        self.metrics.skipped.increment(1);
-        Ok(Processed::Finished)
+        Ok(error)
     }
 }

@@ -62,6 +62,11 @@ impl Lane {
         state.current.or(state.waiting.front().map(|record| record.offset))
     }
 
+    /// The first record whose outputs no commit has taken.
+    pub(super) fn first_with_outputs(&self) -> Option<Offset> {
+        self.state().outputs.first().map(|output| output.input.offset)
+    }
+
     /// The outputs of the records below [`Self::first_unfinished`], as long as the lane's future is not polled in between.
     pub(super) fn take_outputs(&self, budget: &Budget) -> Vec<Output> {
         let outputs = std::mem::take(&mut self.state().outputs);

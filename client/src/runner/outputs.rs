@@ -1,7 +1,8 @@
 //! The outputs of finished records, until their commit.
 //!
-//! Invariant: no handler starts while the waiting outputs exceed their limit, which follows the rate of commits. So
-//! memory is bounded, and a transaction ends well within its timeout even if a quota slows it down.
+//! Invariant: no handler starts while the waiting outputs exceed their limit, and a commit takes those of no further lane
+//! once it has reached that limit, which follows the rate of commits. So memory is bounded, and a transaction ends well
+//! within its timeout even if a quota slows it down.
 
 use std::{
     pin::pin,
@@ -15,7 +16,7 @@ use tokio::sync::Notify;
 use super::committer::Partition;
 use crate::ProducerRecord;
 
-const LIMIT_BYTES_MIN: usize = 64 << 10;
+const LIMIT_BYTES_MIN: usize = 4 << 10;
 const LIMIT_BYTES_MAX: usize = 4 << 20;
 /// For how long the commit of as many bytes as the limit should take at most.
 const COMMIT_TIME: Duration = Duration::from_secs(2);
@@ -59,6 +60,10 @@ impl Budget {
         }
     }
 
+    pub(super) fn limit_bytes(&self) -> usize {
+        self.limit_bytes.load(Relaxed)
+    }
+
     pub(super) fn is_spent(&self) -> bool {
         self.waiting_bytes.load(Relaxed) >= self.limit_bytes.load(Relaxed)
     }
@@ -90,6 +95,9 @@ impl Budget {
 }
 
 fn next_limit(limit: usize, bytes: usize, took: Duration) -> usize {
+    if bytes < limit && took < COMMIT_TIME {
+        return limit;
+    }
     let in_time = bytes as u128 * COMMIT_TIME.as_micros() / took.as_micros().max(1);
     let in_time = usize::try_from(in_time).unwrap_or(usize::MAX);
     in_time.min(2 * limit).clamp(LIMIT_BYTES_MIN, LIMIT_BYTES_MAX)
@@ -105,6 +113,7 @@ mod tests {
         assert_eq!(next_limit(1 << 20, 1 << 20, quick), 2 << 20);
         assert_eq!(next_limit(LIMIT_BYTES_MAX, LIMIT_BYTES_MAX, quick), LIMIT_BYTES_MAX);
         assert_eq!(next_limit(1 << 20, 1 << 20, slow), 1 << 18);
+        assert_eq!(next_limit(1 << 20, 0, quick), 1 << 20);
         assert_eq!(next_limit(1 << 20, 0, slow), LIMIT_BYTES_MIN);
     }
 }

@@ -37,6 +37,8 @@ pub(super) struct Session {
     lane_bytes: usize,
     /// The partitions that the consumer has dropped without a revocation.
     lost: mpsc::UnboundedReceiver<Vec<Partition>>,
+    /// The epoch in which it has lost partitions, perhaps with uncommitted records, until the group takes it back.
+    cut_off_in: Option<i32>,
 }
 
 struct OpenLane {
@@ -72,6 +74,7 @@ impl Session {
             lanes: BTreeMap::new(),
             lane_bytes: config.consumer.response_bytes as usize,
             lost,
+            cut_off_in: None,
         }
     }
 
@@ -119,6 +122,7 @@ impl Session {
         let committed = match outcome {
             // A commit that has failed may have taken outputs with it.
             Err(End::Commit(_)) => Ok(()),
+            _ if self.cut_off_in.is_some() => Err(RunError::Unconfirmed),
             _ => self.commit(Confirmation::Awaited, &link).await,
         };
         let closed = self.consumer.close().await.map_err(RunError::from);
@@ -130,11 +134,17 @@ impl Session {
         while !link.ending.is_cancelled() {
             self.regulate(link).await?;
             let wait = if link.budget.is_spent() { Duration::ZERO } else { TICK };
+            let epoch = self.consumer.epoch();
             let polled = self.consumer.poll(wait).await;
             while let Ok(lost) = self.lost.try_recv() {
+                self.cut_off_in = Some(epoch);
                 self.halt(&lost).await;
                 self.close_lanes(&lost, link.budget);
             }
+            let is_back = |lost_in: &mut i32| {
+                *lost_in != self.consumer.epoch() || !self.consumer.assignment().is_empty()
+            };
+            self.cut_off_in.take_if(is_back);
             match polled {
                 Ok(records) => self.distribute(records, link),
                 Err(gap @ GroupError::Consume(ConsumeError::Gap { .. })) if !link.skips_gaps => {
@@ -228,27 +238,50 @@ impl Session {
         self.committer.forget(partitions);
     }
 
+    /// A commit that is awaited has all outputs of the halted lanes, in as many steps as the budget asks for.
     async fn commit(
         &mut self,
         confirmation: Confirmation,
         link: &Link<'_>,
     ) -> Result<(), RunError> {
-        let mut finished = Finished::default();
+        loop {
+            let finished = self.take_finished(link.budget);
+            let is_left = |partition| {
+                let lane = self.lanes.get(partition).map(|open| &open.lane);
+                lane.is_some_and(|it| it.stop.is_cancelled() && it.first_with_outputs().is_some())
+            };
+            let is_last =
+                confirmation == Confirmation::Background || !finished.offsets.keys().any(is_left);
+            let (began, bytes) = (Instant::now(), finished.outputs.iter().map(Output::bytes).sum());
+            Box::pin(self.committer.commit(
+                &mut self.consumer,
+                finished,
+                confirmation,
+                link.refused,
+            ))
+            .await?;
+            link.budget.observe(bytes, began.elapsed());
+            if is_last {
+                return Ok(());
+            }
+        }
+    }
+
+    fn take_finished(&self, budget: &Budget) -> Finished {
+        let (mut finished, mut bytes) = (Finished::default(), 0);
         for partition in self.consumer.assignment() {
             let lane = self.lanes.get(&partition).map(|open| &open.lane);
-            finished
-                .outputs
-                .extend(lane.into_iter().flat_map(|lane| lane.take_outputs(link.budget)));
+            if let Some(lane) = lane.filter(|_| bytes < budget.limit_bytes()) {
+                let outputs = lane.take_outputs(budget);
+                bytes += outputs.iter().map(Output::bytes).sum::<usize>();
+                finished.outputs.extend(outputs);
+            }
             // The position is also past markers and aborted records.
             let position = self.consumer.position(&partition.0, partition.1);
-            let offset = lane.and_then(|lane| lane.first_unfinished()).or(position);
-            finished.offsets.extend(offset.map(|offset| (partition, offset)));
+            let pending = lane.and_then(|it| it.first_with_outputs().or(it.first_unfinished()));
+            finished.offsets.extend(pending.or(position).map(|offset| (partition, offset)));
         }
-        let (began, bytes) = (Instant::now(), finished.outputs.iter().map(Output::bytes).sum());
-        Box::pin(self.committer.commit(&mut self.consumer, finished, confirmation, link.refused))
-            .await?;
-        link.budget.observe(bytes, began.elapsed());
-        Ok(())
+        finished
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 use tidemark_client::{
     ConsumeError, GroupError, OnFailure, Position, ProducerRecord, Record, RunError,
 };
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Barrier, Notify, Semaphore};
 
 use super::{Outcome, committed, create, fill, read, single, until};
 
@@ -225,6 +225,54 @@ async fn handlers_wait_for_the_commit_of_large_outputs() -> Outcome {
     });
     running.await?;
     assert_eq!(read(&cluster, "copies").await?, Vec::from_iter(0..40));
+    Ok(())
+}
+
+#[tokio::test]
+async fn outputs_that_are_finished_together_are_committed_in_steps() -> Outcome {
+    const PARTITIONS: u32 = 8;
+    let (cluster, client, numbers) = single(PARTITIONS).await?;
+    let copies = create(&client, "copies", 1).await?;
+    for partition in 0..PARTITIONS {
+        client.send(numbers.record("k", &partition).await?.partition(partition)).await?;
+    }
+    let (together, stop) = (Barrier::new(PARTITIONS as usize), Notify::new());
+    let running = numbers.group("g").transform(stop.notified(), async |record| {
+        let output = copies.record("k", &record.value).await?.header("padding", vec![0; 512 << 10]);
+        together.wait().await;
+        stop.notify_one();
+        Ok([output])
+    });
+    running.await?;
+    assert_eq!(read(&cluster, "copies").await?, Vec::from_iter(0..PARTITIONS));
+    assert_eq!(committed(&cluster, "g").await, [Some(1); PARTITIONS as usize]);
+    let offsets = cluster.cli(["consume", "copies", "-e", "-f", "%o "]).await?;
+    assert_eq!(offsets, "0 2 4 6 8 10 12 14 ", "a marker follows each");
+    Ok(())
+}
+
+#[tokio::test]
+async fn a_stop_after_the_loss_of_the_group_is_no_success() -> Outcome {
+    let (mut cluster, _client, numbers) = single(1).await?;
+    fill(&numbers, 0..1).await?;
+    let (handled, stop) = (Notify::new(), Notify::new());
+    let group = numbers.group("g").configure(|config| config.auto_commit = None);
+    let running = group.run(stop.notified(), async |_| {
+        handled.notify_one();
+        Ok(())
+    });
+    let outage = async {
+        handled.notified().await;
+        cluster.kill(1).await?;
+        // No connection is left, so the clock can skip the session's timeout.
+        tokio::time::pause();
+        tokio::time::sleep(Duration::from_mins(2)).await;
+        stop.notify_one();
+        Outcome::Ok(())
+    };
+    let (outcome, killed) = tokio::join!(running, outage);
+    killed?;
+    assert!(matches!(outcome, Err(RunError::Unconfirmed)), "{outcome:?}");
     Ok(())
 }
 
