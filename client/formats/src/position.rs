@@ -166,6 +166,8 @@ impl Range {
         let from = match self.from {
             // An offset beyond the end stays as it is: the caller waits for it.
             Some(Point::At(offset)) => offset.max(extent.start),
+            // So does that of a time, which may lie behind an open transaction.
+            Some(Point::Time(_)) if let Some(offset) = extent.from_time => offset.max(extent.start),
             Some(point) => point.resolve(extent, extent.from_time),
             None => extent.start,
         };

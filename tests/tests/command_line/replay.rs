@@ -1,6 +1,8 @@
 //! Parts of a topic are copied, appended and printed as tables.
 
-use anyhow::Result;
+use std::io::{BufRead as _, BufReader};
+
+use anyhow::{Context as _, Result};
 use serde_json::json;
 use tidemark_tests::{
     cli::Cli,
@@ -36,7 +38,7 @@ fn a_replay_appends_to_an_existing_topic_and_to_its_own() -> Result<()> {
     assert_eq!(done(cli, "consume retry -e").text(), lines([0, 1, 7, 8, 9]));
     done(cli, "topic copy retry retry --append");
     assert_eq!(done(cli, "consume retry -e").text(), lines([0, 1, 7, 8, 9]).repeat(2));
-    run(cli, "topic copy retry retry --offset -3 --append").exits(2).says(&["from the end"]);
+    run(cli, "topic copy retry retry --offset -3 --append").exits(2).says(&["relative to the end"]);
     run(cli, "topic copy orders missing --append").exits(3);
     Ok(())
 }
@@ -75,6 +77,29 @@ fn a_range_of_times_passes_the_markers_of_later_commits() -> Result<()> {
         done(cli, &format!("topic copy orders replayed --offset {offset}:+1 --append"));
     }
     assert_eq!(done(cli, "consume replayed --offset @-6h:@-2h").text(), "5\n3\n");
+    Ok(())
+}
+
+#[test]
+fn a_start_by_time_passes_older_records_behind_an_open_transaction() -> Result<()> {
+    let bench = bench()?;
+    let (cli, runtime) = (&bench.cli, tokio::runtime::Runtime::new()?);
+    numbers(cli, "orders", 1);
+    let mut producer = runtime.block_on(super::open_transaction(&bench.broker, "orders"))?;
+    let start_ms = std::time::UNIX_EPOCH.elapsed()?.as_millis() + 60_000;
+    let records =
+        lines([json!({"value": "older"}), json!({"value": "wanted", "timestamp_ms": start_ms})]);
+    cli.pipe(&["produce", "orders", "--json"], records.as_bytes()).exits(0);
+    // Its record shows that the reader has looked up the time.
+    done(cli, "topic create other -p 1");
+    cli.pipe(&["produce", "other", "--json"], records.as_bytes()).exits(0);
+    let line = format!("consume orders other --offset @{start_ms} -n 2");
+    let mut reader = cli.command(&line.split(' ').collect::<Vec<_>>()).spawn()?;
+    let mut printed = BufReader::new(reader.stdout.take().context("it is piped")?).lines();
+    assert_eq!(printed.next().context("a record")??, "wanted");
+    runtime.block_on(producer.commit())?;
+    assert_eq!(printed.next().context("a record")??, "wanted");
+    assert!(reader.wait()?.success());
     Ok(())
 }
 

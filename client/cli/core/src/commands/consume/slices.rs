@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use tidemark_client::{Admin, OffsetSpec};
+use tidemark_client::{Admin, Isolation, OffsetSpec};
 use tidemark_protocol::{Offset, PartitionIndex, TimestampMs};
 
 use super::{omissions::Omissions, starts::UnknownStarts};
@@ -207,7 +207,9 @@ async fn extents_from(
     range: Range,
 ) -> Result<Vec<Extent>, CliError> {
     let ends = offsets(admin, topic, partitions, OffsetSpec::Latest).await?;
-    let from_times = times(admin, topic, partitions, range.from).await?;
+    // A search among committed records would stop at an open transaction, although older records may follow it.
+    let uncommitted = admin.clone().with_isolation(Isolation::ReadUncommitted);
+    let from_times = times(&uncommitted, topic, partitions, range.from).await?;
     let to_times = times(admin, topic, partitions, range.to).await?;
     let extents = (0..partitions.len()).map(|at| Extent {
         start: starts[at],

@@ -41,9 +41,11 @@ impl SelectionArgs {
             .any(|point| matches!(point, Point::Minus(_)))
         {
             return Err(CliError::usage(
-                "a copy to its own topic cannot count from the end, which it moves",
+                "an offset relative to the end cannot be used when FROM and TO are the same topic",
             )
-            .with_hint("give offsets or times; `tidemark topic describe` shows the end"));
+            .with_hint(
+                "use absolute offsets or times; `tidemark topic describe` shows the end offsets",
+            ));
         }
         Ok(())
     }
