@@ -76,17 +76,13 @@ pub enum ConnectError {
 }
 
 fn likely_cause(error: &io::Error) -> &'static str {
-    if was_accepted(error) {
-        "the broker may be stopping, or have reached its `max_connections`"
-    } else {
-        "is tidemarkd running there?"
-    }
-}
-
-/// Whether the peer has ended a connection that it had accepted.
-fn was_accepted(error: &io::Error) -> bool {
     use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    matches!(error.kind(), UnexpectedEof | ConnectionReset | BrokenPipe)
+    match error.kind() {
+        UnexpectedEof | ConnectionReset | BrokenPipe => {
+            "the broker may be stopping, or have reached its `max_connections`"
+        }
+        _ => "is tidemarkd running there?",
+    }
 }
 
 impl ConnectError {

@@ -24,15 +24,11 @@ pub fn check_right(broker: &Guarded, request: &CheckRightRequest) -> CheckRightR
         if is_cluster { CLUSTER } else { Resource::new(request.resource, &request.name) };
     let mut response = CheckRightResponse::default();
     response.is_allowed = broker.may(&broker.image(), request.operation, resource);
-    response.caller = caller_name(broker);
-    response
-}
-
-fn caller_name(broker: &Guarded) -> Option<String> {
-    match &broker.caller().identity {
+    response.caller = match &broker.caller().identity {
         Identity::Anonymous => Some(ANONYMOUS.to_owned()),
         identity => identity.name().map(str::to_owned),
-    }
+    };
+    response
 }
 
 pub async fn change_access(
@@ -150,6 +146,5 @@ pub fn describe_access(
             .filter(|refusal| is_asked_for(&refusal.user))
             .collect(),
         may: may.collect(),
-        caller: caller_name(broker),
     })
 }

@@ -101,7 +101,7 @@ impl Admin {
         Box::pin(step.read(&Target::Any, &request)).await.map_or(true, |it| it.is_allowed)
     }
 
-    /// The name under which ACLs know this client. `None`: it is the administrator, or release 0.5.0 has responded.
+    /// This client's principal. `None`: it is the administrator, or the broker runs release 0.5.0.
     pub async fn caller(&self) -> Result<Option<String>, AdminError> {
         let request = CheckRightRequest::new(Operation::Describe, ResourceKind::Cluster, "");
         Ok(Box::pin(self.read(&Target::Any, &request)).await?.caller)

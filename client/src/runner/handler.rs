@@ -50,7 +50,7 @@ pub(super) struct Refused(Mutex<BTreeMap<Input, Refusal>>);
 #[derive(Clone, Debug)]
 struct Refusal {
     error: ProduceError,
-    /// Each session until the commit passes the record again.
+    /// Every session meets the record again until its offset is committed, but only the first logs it.
     is_reported: bool,
 }
 
@@ -62,7 +62,7 @@ impl Refused {
             .insert(input, Refusal { error, is_reported: false });
     }
 
-    /// The caller reports it, unless that is done.
+    /// Also marks the refusal as reported.
     fn find(&self, record: &ConsumedRecord) -> Option<Refusal> {
         let mut refused = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let refusal = if refused.is_empty() { None } else { refused.get_mut(&input_of(record)) }?;

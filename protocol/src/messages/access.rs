@@ -226,9 +226,6 @@ pub struct DescribeAccessResponse {
     /// In the order of the request, for a client at the address of the one that asks.
     #[serde(default)]
     pub may: Vec<bool>,
-    /// The name under which ACLs know the client that asks. `None`: the administrator, or release 0.5.0 responds.
-    #[serde(default)]
-    pub caller: Option<String>,
 }
 
 /// Something that no rule allows, and that a client wanted to do.
@@ -315,7 +312,7 @@ impl CheckRightRequest {
 #[non_exhaustive]
 pub struct CheckRightResponse {
     pub is_allowed: bool,
-    /// As in [`DescribeAccessResponse`].
+    /// The client's principal. `None`: it is the administrator, or the broker runs release 0.5.0.
     #[serde(default)]
     pub caller: Option<String>,
 }

@@ -206,8 +206,12 @@ fn one_invalid_definition_prevents_all_changes() -> Result<()> {
         ("  z: {replication_factor: 9}", &[":3", "9"]),
         ("users: {shop: {}}", &[":3", "no password"]),
         ("users: {shop: {password: {env: UNSET}}}", &[":3", "UNSET"]),
-        ("users: {shop: {password: hunter2hunter2}}", &["line 3", "holds no secret"]),
+        ("users: {shop: {password: hunter2hunter2}}", &["line 3", "must not be written"]),
         ("schemas: {z-value: {versions: [{type: avro, text: '{'}]}}", &[":3"]),
+        (
+            "schemas: {z-value: {versions: [{version: 1, id: 5, type: avro, text: '{'}]}}",
+            &["invalid", "not confirmed"],
+        ),
         ("groups: {jobs: {share.record.lock.duration.ms: 1}}", &[":3"]),
     ] {
         apply(&site.admin, &format!("topics:\n  a: {{}}\n{invalid}"), "")

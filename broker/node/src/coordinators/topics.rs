@@ -1,7 +1,7 @@
 //! The internal topics: their names, their creation on first use, and the mapping of groups and
 //! transactional ids to their partitions.
 
-use tidemark_controller::{Command, CreateTopic, Image, Topic};
+use tidemark_controller::{BucketConfig, Command, CreateTopic, Image, Topic};
 use tidemark_protocol::{
     ErrorCode, Failure, PartitionIndex, TopicId,
     ids::{AUDIT_TOPIC, REGISTRY_TOPIC},
@@ -109,8 +109,6 @@ pub fn required_instead(setting: &str, value: Option<&str>) -> Option<String> {
     (value != Some(&required)).then_some(required)
 }
 
-const REMOTE_STORAGE: &str = "remote.storage.enable";
-
 /// The commands that correct such settings, which releases up to 0.4.0 have accepted.
 pub fn corrections(image: &Image) -> Vec<String> {
     let mut commands = Vec::new();
@@ -121,9 +119,8 @@ pub fn corrections(image: &Image) -> Vec<String> {
             let stored = topic.given.get(name).or(derived.get(name));
             if let Some(value) = required_instead(name, stored.map(String::as_str)) {
                 // A topic that is compacted cannot be tiered.
-                let is_tiered = topic.given.get(REMOTE_STORAGE).is_some_and(|it| it == "true");
-                let unset =
-                    if is_tiered { format!(" --unset {REMOTE_STORAGE}") } else { String::new() };
+                let is_tiered = BucketConfig::of(&topic.given).is_tiered;
+                let unset = if is_tiered { " --unset remote.storage.enable" } else { "" };
                 commands.push(format!(
                     "tidemark topic alter {} --set {name}={value}{unset}",
                     topic.name
@@ -186,9 +183,10 @@ mod tests {
 
     #[test]
     fn the_correction_of_a_tiered_topic_ends_its_tiering() {
-        let image = image_with_all(&[("cleanup_policy", "delete"), (REMOTE_STORAGE, "true")]);
+        let image =
+            image_with_all(&[("cleanup_policy", "delete"), ("remote.storage.enable", "true")]);
         let command = format!(
-            "tidemark topic alter {GROUPS} --set cleanup_policy=compact --unset {REMOTE_STORAGE}"
+            "tidemark topic alter {GROUPS} --set cleanup_policy=compact --unset remote.storage.enable"
         );
         assert_eq!(corrections(&image), [command]);
     }

@@ -71,7 +71,6 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
         quotas: vec![(entity, quota)],
         refusals: vec![refusal],
         may: vec![true],
-        caller: Some("ops".to_owned()),
     };
     let may = vec![(Operation::Write, ResourceKind::Topic, "orders".to_owned())];
     api(all, &DescribeAccessRequest { user: Some("shop".to_owned()), may }, answer);

@@ -131,7 +131,7 @@ pub(super) struct Password {
 
 /// The error repeats nothing of the value, which may be a password.
 fn password<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Password>, D::Error> {
-    let cure = "this file holds no secret; expected `password: {file: PATH}` or `password: {env: VARIABLE}`";
+    let cure = "a password must not be written in this file; expected `password: {file: PATH}` or `password: {env: VARIABLE}`";
     Option::deserialize(from).map_err(|_| D::Error::custom(cure))
 }
 

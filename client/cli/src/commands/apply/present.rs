@@ -44,6 +44,8 @@ pub(super) struct Topic {
 #[derive(Debug)]
 pub(super) struct Access {
     pub(super) all: DescribeAccessResponse,
+    /// `None`: the administrator.
+    pub(super) caller: Option<String>,
     /// The caller's ACLs, in every spelling of its name.
     pub(super) own_rules: BTreeSet<Rule>,
 }
@@ -152,7 +154,8 @@ async fn describe_each(
 
 async fn access(session: &Session, admin: &Admin) -> Result<Access, CliError> {
     let (all, choice) = (admin.describe_access(None).await?, session.target.choice());
-    let own_rules = match &all.caller {
+    let caller = admin.caller().await?;
+    let own_rules = match &caller {
         Some(caller) => admin.describe_access(Some(caller)).await?.rules,
         None if choice.login.is_some() || choice.identity.is_some() => {
             return Err(CliError::error(
@@ -162,7 +165,7 @@ async fn access(session: &Session, admin: &Admin) -> Result<Access, CliError> {
         }
         None => Vec::new(),
     };
-    Ok(Access { all, own_rules: own_rules.into_iter().collect() })
+    Ok(Access { all, caller, own_rules: own_rules.into_iter().collect() })
 }
 
 /// Refuses the files' first invalid definition, and gives their settings the names and values that brokers store.

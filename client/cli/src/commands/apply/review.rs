@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use tidemark_client::{Admin, DefaultsMode, ErrorCode, NewTopic, TopicChanges};
+use tidemark_client::{Admin, AdminError, DefaultsMode, ErrorCode, NewTopic, TopicChanges};
 use tidemark_formats::{
     consent::{self, TopicChange},
     topic_changes,
@@ -24,7 +24,10 @@ use super::{
     change::{Change, Edits},
     plan::{Plan, Stage, Step},
 };
-use crate::exit::{CliError, Exit};
+use crate::{
+    commands::schema::Entry,
+    exit::{CliError, Exit},
+};
 
 /// Why a step needs consent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
@@ -142,17 +145,19 @@ impl<'a> Review<'a> {
                 return Ok(Risk::because("its records are deleted", id));
             }
             Change::AlterGroup { name, edits } => self.alter_group(name, edits).await?,
-            // A user who chooses ids can exhaust those of all subjects.
-            Change::ImportSchema(_) | Change::SetMode { after: RegistryMode::Import, .. } => {
+            Change::ImportSchema(entry) => return self.import(entry).await,
+            Change::SetMode { after: RegistryMode::Import, .. } => {
                 self.require(Operation::Alter, ResourceKind::Cluster, "").await?;
             }
             Change::ConfigureSubject { name, .. } | Change::SetMode { name, .. } => {
                 self.require_of_subject(Operation::AlterConfigs, name).await?;
             }
             Change::RegisterSchema { subject, definition, is_loosened, .. } => {
+                self.require_of_subject(Operation::Write, subject).await?;
                 let reasons = self.incompatibilities(subject, definition).await;
-                let reasons =
-                    reasons.map_err(|error| error.context(format!("the schema of {subject}")))?;
+                let reasons = reasons.map_err(|error| {
+                    CliError::from(error).context(format!("the schema of {subject}"))
+                })?;
                 if !reasons.is_empty() && !is_loosened {
                     let why = format!(
                         "the schema is incompatible with {subject}: {}",
@@ -257,13 +262,26 @@ impl<'a> Review<'a> {
         self.require(Operation::Write, ResourceKind::Topic, topic).await
     }
 
+    /// The registry imports any text, because an export may have schemas that only another registry could parse.
+    async fn import(&self, Entry { version, definition, .. }: &Entry) -> Result<Risk, CliError> {
+        // A user who chooses ids can exhaust those of all subjects.
+        self.require(Operation::Alter, ResourceKind::Cluster, "").await?;
+        match self.incompatibilities(&version.subject, definition).await {
+            Err(error) if error.is_retriable() => Err(error.into()),
+            Err(error) if error.code() == Some(ErrorCode::InvalidSchema) && !version.is_deleted => {
+                let reason = format!("the schema is invalid, and its id cannot be reused: {error}");
+                Ok(Risk::because(&reason, &(&version.subject, version.id, &definition.text)))
+            }
+            _ => Ok(Risk::default()),
+        }
+    }
+
     /// The registry can compare a schema only with what it has already, and by its present settings.
     async fn incompatibilities(
         &self,
         name: &str,
         definition: &SchemaDefinition,
-    ) -> Result<Vec<String>, CliError> {
-        self.require_of_subject(Operation::Write, name).await?;
+    ) -> Result<Vec<String>, AdminError> {
         let context = subject::context_of(name);
         let is_growing =
             |referenced: &str| self.growing.contains(&*subject::qualified(context, referenced));
@@ -275,7 +293,7 @@ impl<'a> Review<'a> {
             RegistryCall::Check { subject, definition, normalize: false, against: Versions::All };
         match self.admin.registry(check).await {
             Err(error) if error.code() == Some(ErrorCode::UnknownSubject) => Ok(Vec::new()),
-            checked => Ok(checked?.reasons),
+            checked => checked.map(|response| response.reasons),
         }
     }
 }

@@ -251,7 +251,7 @@ fn refuse_early(access: &Access) -> Result<(), CliError> {
     let message =
         format!("clients made {stopped} kinds of request in the last hour that no ACL allows");
     Err(conflict(message).with_hint(
-        "`tidemark cluster access` lists them; allow them with `tidemark user grant`, or pass \
+        "`tidemark access` lists them; allow them with `tidemark user grant`, or pass \
          --anyway to deny them",
     ))
 }

@@ -163,7 +163,7 @@ fn surplus(wanted: &Wanted, rules: &WantedRules<'_>, present: &Access) -> Vec<Ch
 
 /// The caller may owe its right to change the cluster to an ACL for all users.
 fn is_of_caller(removal: &Change, present: &Access) -> bool {
-    let Some(caller) = &present.all.caller else { return false };
+    let Some(caller) = &present.caller else { return false };
     match removal {
         Change::DeleteUser { name, .. } => name == caller,
         Change::RemoveRule { rule, .. } => {
@@ -239,11 +239,14 @@ mod tests {
             quotas: old.quotas.iter().map(|(entity, it)| (entity.clone(), it.value)).collect(),
             refusals: Vec::new(),
             may: Vec::new(),
-            caller: Some(caller.to_owned()),
         };
         let own_rules = all.rules.iter().filter(|rule| rule.user == caller).cloned().collect();
         let mut plan = Plan::default();
-        plan.change_access(new, &Access { all, own_rules }, prunes)?;
+        plan.change_access(
+            new,
+            &Access { all, caller: Some(caller.to_owned()), own_rules },
+            prunes,
+        )?;
         Ok(plan.steps.into_iter().map(|step| step.change).collect())
     }
 
