@@ -1,4 +1,4 @@
-"""Reads the files and the commands of a guide from its Markdown."""
+"""Reads the commands of a guide from its Markdown, and compares its code with the example files."""
 
 import re
 import shlex
@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 FENCE = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-FILE_NAME = re.compile(r"(?:#|//) ([\w/.-]+\.\w+)\n")
 
 
 @dataclass
@@ -36,29 +35,26 @@ class Command:
 
 @dataclass
 class Page:
-    files: dict[str, str]
     # By the first word of the section's heading.
     commands: dict[str, list[Command]]
 
     @staticmethod
-    def read(path: Path) -> Page:
-        """Every code block must be a console session or name its file, so that none goes untested."""
-        page = Page({}, {})
+    def read(path: Path, examples: Path) -> Page:
+        """Every code block must be a console session or an excerpt of an example, so that none goes untested."""
+        page = Page({})
+        sources = [unindented(file.read_text(errors="replace")) for file in examples.rglob("*") if file.is_file()]
         for section in path.read_text().split("\n## "):
             for language, code in FENCE.findall(section):
                 if language == "console":
                     page.commands.setdefault(section.split()[0], []).extend(parse_session(code))
-                    continue
-                name = FILE_NAME.match(code)
-                assert name, f"{path.name}: begin this block with a comment that names its file:\n{code}"
-                assert name[1] not in page.files, f"{path.name}: two blocks are named {name[1]}"
-                page.files[name[1]] = code
+                else:
+                    assert any(unindented(code) in source for source in sources), f"no file in {examples} has:\n{code}"
         return page
 
-    def extract(self, directory: Path) -> None:
-        for name, code in self.files.items():
-            (directory / name).parent.mkdir(parents=True, exist_ok=True)
-            (directory / name).write_text(code)
+
+def unindented(code: str) -> str:
+    """Begins and ends with a newline, so that only whole lines match."""
+    return "".join(f"\n{line.lstrip()}" for line in code.splitlines()) + "\n"
 
 
 def parse_session(text: str) -> list[Command]:

@@ -36,15 +36,15 @@ class Program:
 class Project:
     def __init__(self, site: Site, guide: str) -> None:
         self.guide, self.directory = guide, site.directory
-        self.page = Page.read(GUIDES / f"{guide}.md")
+        self.examples = GUIDES / "examples" / guide
+        self.page = Page.read(GUIDES / f"{guide}.md", self.examples)
         self.unused_sections = set(self.page.commands)
         self.variables = {
             "PATH": os.pathsep.join([str(site.programs), str(TOOLS / "python/bin"), os.environ["PATH"]]),
             "PYTHONPATH": "",
             "JAVA_TOOL_OPTIONS": JVM_OPTIONS,
         }
-        shutil.copytree(GUIDES / "examples" / guide, self.directory, dirs_exist_ok=True)
-        self.page.extract(self.directory)
+        shutil.copytree(self.examples, self.directory, dirs_exist_ok=True)
 
     def build(self) -> None:
         {"java": self.build_java, "python": self.build_python, "go": self.build_go, "nodejs": self.build_nodejs}[self.guide]()
@@ -72,7 +72,7 @@ class Project:
         linter = ["eslint@10.17.0", "@eslint/js@10.0.1"]
         self.tool("npm", "install", "--ignore-scripts", "--no-audit", "--install-links", *linter, ROOT / "deploy/npm")
         shutil.copy(Path(__file__).with_name("eslint.config.cjs"), self.directory)
-        self.tool("node_modules/.bin/eslint", *self.page.files)
+        self.tool("node_modules/.bin/eslint", *(file.name for file in self.examples.glob("*.mjs")))
 
     def tool(self, *words: str | Path) -> str:
         done = self.run(Command([str(word) for word in words], {}, ""))

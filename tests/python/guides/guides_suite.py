@@ -1,4 +1,4 @@
-"""Runs the code and the commands of the guides for application developers, as they stand in their pages. Prints `ok` at the end.
+"""Runs the examples of the guides for application developers, with the commands that their pages show. Prints `ok` at the end.
 
     PYTHONPATH=tests/python/bucket:tests/python/gateway python3 tests/python/guides/guides_suite.py target/release java go
 

@@ -1,6 +1,6 @@
 """Installs the wheel and the npm package as a user does, and runs tests with them.
 
-The tests are the code of docs/guides/testing.md, installed/ beside this file, and tests/javascript/packages/.
+The tests are docs/guides/examples/testing/, installed/ beside this file, and tests/javascript/packages/.
 """
 
 import argparse
@@ -68,7 +68,7 @@ class Suite:
 
 def pytest(suite: Suite) -> None:
     sandbox = suite.python
-    guide = sandbox.copy_guide("python")
+    guide = sandbox.copy_guide("*.py")
     print(sandbox.run(*PYTEST, "-n", "4", "python", *guide).splitlines()[-1])
     sandbox.run("mypy", "--strict", *guide)
     assert sandbox.run("tidemarkd", "--version", PATH=str(sandbox.root / "venv/bin")).startswith("tidemarkd ")
@@ -107,7 +107,7 @@ def oldest_python(suite: Suite) -> None:
 
 def node(suite: Suite) -> None:
     sandbox = suite.node
-    guide = sandbox.copy_guide("js")
+    guide = sandbox.copy_guide("*js")
     tests = [name for name in guide if ".test." in name]
     guide_specs = [name for name in guide if ".spec." in name]
     assert tests and guide_specs, f"the guide lacks a test for one of the runners: {guide}"

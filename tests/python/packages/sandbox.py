@@ -86,13 +86,15 @@ class Sandbox:
             assert time.monotonic() < deadline, f"left behind: {left}"
             time.sleep(0.05)
 
-    def copy_guide(self, language: str) -> list[str]:
-        """Writes the guide's code blocks to the files that their first lines name."""
-        guide = (REPOSITORY / "docs/guides/testing.md").read_text()
-        names = []
-        for block in re.findall(rf"^```{language}\n(.*?)^```", guide, re.MULTILINE | re.DOTALL):
-            _, name = block.partition("\n")[0].split()
-            (self.project / name).write_text(block)
-            names.append(name)
-        assert names, f"the guide has no code in {language}"
+    def copy_guide(self, pattern: str) -> list[str]:
+        """Copies the guide's examples whose names match. The code that its page shows must be one of the examples."""
+        guides = REPOSITORY / "docs/guides"
+        examples = guides / "examples/testing"
+        sources = [file.read_text() for file in examples.glob("*.*")]
+        for block in re.findall(r"^```(?:python|js)\n(.*?)^```", (guides / "testing.md").read_text(), re.MULTILINE | re.DOTALL):
+            assert block in sources, f"no file in {examples} is:\n{block}"
+        names = sorted(file.name for file in examples.glob(pattern))
+        assert names, f"no example matches {pattern}"
+        for name in names:
+            shutil.copy(examples / name, self.project)
         return names

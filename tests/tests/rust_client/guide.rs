@@ -16,9 +16,10 @@ use super::{Outcome, committed, nodes, until};
 #[test]
 fn the_guide_shows_the_programs_that_are_tested() {
     let guide = repository::read("docs/guides/rust.md");
-    for name in ["service", "worker", "transform"] {
-        let program = repository::read(&format!("client/examples/{name}.rs"));
-        assert!(guide.contains(&format!("```rust\n{program}```")), "{name} differs");
+    let worker = repository::read("client/examples/worker.rs");
+    assert!(guide.contains(&format!("```rust\n{worker}```")), "the worker differs");
+    for name in ["service", "transform"] {
+        assert!(guide.contains(&format!("client/examples/{name}.rs)")), "{name} is not linked");
     }
     let (_, test) = guide.split_once("#[tokio::test]").unwrap();
     let test = test.split_once("```").unwrap().0.replace("Cluster::start(3)", "nodes(3).start()");
