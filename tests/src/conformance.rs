@@ -5,7 +5,7 @@
 //! |---|---|
 //! | The requests, one file per API | `tests/data/kafka/conversation` |
 //! | Kafka's responses | `tests/data/kafka/answers`, written by `cargo run -p tidemark-tests --bin judge -- renew` |
-//! | Intended differences | the table in `docs/kafka.md`; `tests/data/kafka/differences.yaml` maps them to responses |
+//! | Intended differences | `docs/kafka.md` and `tests/data/kafka/differences.md`; `differences.yaml` maps them to responses |
 //! | Output of Kafka's command-line tools | `tests/data/kafka/tools-1.txt`, `tools-3.txt` |
 //! | Kafka's message schemas | `tests/data/kafka/messages.json` |
 //!

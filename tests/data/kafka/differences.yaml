@@ -1,4 +1,4 @@
-# Where answers show what differs on purpose. Each subject is a row of the table in docs/kafka.md, which has the reason.
+# Where answers show what differs on purpose. Each subject is a row in docs/kafka.md or differences.md, which has the reason.
 
 "Topic defaults":
 - {at: "CreateTopics.topics.configs.configSource", kafka: 3, tidemark: 5}

@@ -86,17 +86,17 @@ impl Pattern {
     }
 }
 
-/// Loads the intended differences, grouped by their subject in the table of `docs/kafka.md`.
+/// Loads the intended differences, grouped by their subject in `docs/kafka.md` or `differences.md`.
 pub fn intended() -> Result<BTreeMap<String, Vec<Pattern>>> {
     let path = data("differences.yaml");
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
     let intended: BTreeMap<String, Vec<Pattern>> =
         serde_yaml_ng::from_str(&text).with_context(|| path.display().to_string())?;
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/kafka.md");
-    let page = fs::read_to_string(page)?;
+    let page = fs::read_to_string(page)? + &fs::read_to_string(data("differences.md"))?;
     for subject in intended.keys() {
         let has_row = page.lines().any(|line| line.starts_with(&format!("| {subject} |")));
-        ensure!(has_row, "the table in docs/kafka.md has no row for {subject:?}");
+        ensure!(has_row, "neither docs/kafka.md nor differences.md has a row for {subject:?}");
     }
     Ok(intended)
 }
