@@ -1,4 +1,4 @@
-//! The deterministic simulator and its oracles. See `docs/simulator.md`.
+//! The deterministic simulator and its oracles. See `tests/sim/README.md`.
 
 use tidemark_checker::{checker, history, random};
 

@@ -1,4 +1,4 @@
-//! The safety and liveness properties, mostly one per file, numbered as in `docs/simulator.md`.
+//! The safety and liveness properties, mostly one per file, numbered as in `tests/sim/README.md`.
 //!
 //! The oracles have a global view that no node has: all logs at once, everything ever committed,
 //! and which node lost which data. After every step they check only what the step changed, which

@@ -1,6 +1,6 @@
 //! Deterministic simulation of a cluster in one thread, from one seed. It runs the production
 //! brokers and controllers on a simulated network, disk and clock, with fault injection throughout.
-//! See `docs/simulator.md`.
+//! See `tests/sim/README.md`.
 //!
 //! All randomness derives from the seed; nothing depends on real time, memory addresses or hash
 //! table iteration order. The same seed always produces the same run.

@@ -1,5 +1,5 @@
 //! Short simulator runs with the same faults as long ones, and a check that a seed is
-//! deterministic. Long runs are not part of the regular tests: see `docs/simulator.md`.
+//! deterministic. Long runs are not part of the regular tests: see `tests/sim/README.md`.
 
 use std::{collections::BTreeSet, time::Duration};
 

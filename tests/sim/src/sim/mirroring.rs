@@ -1,4 +1,4 @@
-//! Runs with two clusters, of which one mirrors the other. They check M1 to M15 of `docs/simulator.md`.
+//! Runs with two clusters, of which one mirrors the other. They check M1 to M15 of `tests/sim/README.md`.
 //!
 //! An operator's script writes to the source and promotes the copy, while faults hit both clusters.
 

@@ -1,4 +1,4 @@
-//! Runs in which share groups work through faults. They check Q1 to Q14 of `docs/simulator.md`.
+//! Runs in which share groups work through faults. They check Q1 to Q14 of `tests/sim/README.md`.
 //!
 //! A script produces and operates one cluster, while workers have their own requests in flight. The oracle
 //! knows what the clients have sent and received, and the dead letters that leaders have committed.
