@@ -1,5 +1,5 @@
 //! Random runs against a model that knows every record. Leaders fail between any two writes, also in the
-//! middle of a change that takes several. The properties are those of `docs/simulator.md`.
+//! middle of a change that takes several. The properties are those of `tests/sim/README.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
