@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Builds the manual as a searchable site, with a command reference and with the files that its pages link to."""
+"""Builds the manual as a searchable site, with its generated references and with the files that its pages link to."""
 
 import argparse
 import html
@@ -13,6 +13,12 @@ from pathlib import Path
 
 sys.dont_write_bytecode = True
 from command_pages import reference  # noqa: E402
+
+try:
+    from protocol_pages import MESSAGES, Reference
+    from wire_types import Protocol
+except ModuleNotFoundError as error:
+    sys.exit(f"{error}: install it with `pip install -r docs/book/requirements.txt`")
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -85,6 +91,15 @@ def place_of(path: str) -> str:
     return place if path.endswith(VIEWABLE) else f"{place}.txt"
 
 
+def add_protocol(source: Source) -> None:
+    """Writes the page of messages, and replaces the markers in the protocol's pages with their tables."""
+    protocol = Reference(Protocol(ROOT))
+    source.write(MESSAGES, protocol.messages().encode())
+    for page in ("docs/protocol.md", "docs/node-protocol.md"):
+        place = source.add(page)
+        source.write(place, protocol.with_tables((source.directory / place).read_text()).encode())
+
+
 def prepare(source: Source, binaries: Path) -> None:
     """Writes all pages, and a table of contents that also has those which the repository's does not list."""
     contents = (source.directory / source.add(CONTENTS)).read_text()
@@ -94,6 +109,10 @@ def prepare(source: Source, binaries: Path) -> None:
         place = f"commands/{title.replace(' ', '-')}.md"
         source.write(place, page.encode())
         commands += f"  - [{title}]({place})\n"
+    add_protocol(source)
+    protocol = "- [Native protocol](protocol.md)\n"
+    assert protocol in contents, f"{CONTENTS} lacks {protocol}"
+    contents = contents.replace(protocol, f"{protocol}  - [Protocol messages]({MESSAGES})\n")
     others = sorted(path for path, place in source.places.items() if place.endswith(".md") and f"]({place})" not in contents)
     appendix = "".join(f"- [{path}]({source.places[path]})\n" for path in others)
     source.write("SUMMARY.md", f"{contents.replace(parent, commands)}\n# From the repository\n\n{appendix}".encode())

@@ -45,143 +45,145 @@ macro_rules! error_codes {
 }
 
 error_codes! {
-    /// The broker found an unexpected state; its log has the details.
+    /// The broker hit an unexpected condition. Its log has the details.
     Internal = 1, false;
-    /// The request could not be decoded, or contradicts itself.
+    /// The request could not be decoded, or is inconsistent.
     InvalidRequest = 2, false;
-    /// The broker does not know this API.
+    /// The broker does not support this API.
     UnsupportedApi = 3, false;
-    /// A frame, header or payload is over its limit.
+    /// A frame, header or payload exceeds its limit.
     TooLarge = 4, false;
-    /// The deadline in the request passed before the outcome was known; it may yet take effect.
+    /// The request timed out before its outcome was known. It may still take effect.
     Timeout = 5, true;
     /// The broker is starting, stopping or catching up.
     NotReady = 6, true;
-    /// A queue is full; try again after a pause.
+    /// A queue is full. Back off and retry.
     Overloaded = 7, true;
-    /// The request or subscription was ended before it was done, as a rule by the client's cancel.
+    /// The request or subscription ended early, usually because the client cancelled it.
     Cancelled = 8, false;
-    /// The client has to log in first, or its login was refused.
+    /// Authentication is required, or has failed.
     NotAuthenticated = 9, false;
-    /// No rule allows the user to do this to the cluster, or only nodes of the cluster may.
+    /// No ACL allows this cluster operation, or it is reserved for cluster nodes.
     NotAuthorized = 10, false;
-    /// No rule allows it for this topic, whether there is such a topic or not.
+    /// No ACL allows this operation on the topic. The topic may or may not exist.
     TopicNotAuthorized = 11, false;
-    /// No rule allows it for this group, whether there is such a group or not.
+    /// No ACL allows this operation on the group. The group may or may not exist.
     GroupNotAuthorized = 12, false;
-    /// No rule allows the user this transactional id.
+    /// No ACL allows the use of this transactional id.
     TransactionNotAuthorized = 13, false;
 
-    /// No topic of that name or id, or no such partition in it.
+    /// The topic or partition does not exist.
     UnknownTopicOrPartition = 20, true;
-    /// A topic of that name exists already.
+    /// A topic with this name already exists.
     TopicExists = 21, false;
-    /// The name breaks the rules for topic names.
+    /// The topic name is invalid.
     InvalidTopicName = 22, false;
-    /// Partition or replica count out of range, or fewer partitions than there are.
+    /// The partition count or replication factor is out of range, or the partition count would
+    /// decrease.
     InvalidPartitions = 23, false;
-    /// Unknown setting, or a value outside its bounds.
+    /// A setting is unknown, or its value is out of range.
     InvalidConfig = 24, false;
 
     /// This broker does not lead the partition; refresh the metadata.
     NotLeader = 40, true;
-    /// The request names an older leader epoch than the broker's.
+    /// The request's leader epoch is older than the broker's.
     FencedLeaderEpoch = 41, true;
-    /// The request names a leader epoch that the broker does not know yet.
+    /// The request's leader epoch is newer than the broker's.
     UnknownLeaderEpoch = 42, true;
-    /// Fewer in-sync replicas than `min_insync_replicas`; nothing was appended.
+    /// The ISR is smaller than `min_insync_replicas`. Nothing was appended.
     NotEnoughReplicas = 43, true;
-    /// Appended, but the in-sync set shrank before it was safe; it may yet commit.
+    /// The records were appended, but the ISR shrank before they were committed. They may still be
+    /// committed.
     NotEnoughReplicasAfterAppend = 44, true;
     /// This node is not the active controller.
     NotController = 45, true;
 
-    /// A replica in the proposed in-sync set may not be in it now; nothing was changed.
+    /// A replica in the proposed ISR is not eligible to join it. Nothing was changed.
     IneligibleReplica = 46, true;
-    /// The request is based on an older state of the partition than the controller's.
+    /// The request is based on an outdated partition epoch.
     InvalidUpdateVersion = 47, false;
-    /// The broker epoch is not the one the broker is registered with.
+    /// The broker epoch does not match the broker's registration.
     StaleBrokerEpoch = 48, false;
-    /// A run of this broker is registered and alive.
+    /// A running broker is already registered with this id.
     DuplicateBroker = 49, true;
     /// There is no such broker or controller.
     UnknownBroker = 50, false;
     /// The node belongs to another cluster.
     WrongCluster = 51, false;
-    /// Another change of the same kind is under way.
+    /// Another change of the same kind is in progress.
     ChangeInProgress = 52, true;
-    /// Appended, but this broker stopped leading before it was safe; it may yet commit.
+    /// The records were appended, but the broker lost leadership before they were committed. They
+    /// may still be committed.
     NotLeaderAfterAppend = 53, true;
 
     /// The offset is below the log start or above the log end.
     OffsetOutOfRange = 60, false;
-    /// A record batch is malformed, or breaks a rule of its topic.
+    /// A record batch is malformed, or violates a topic setting.
     InvalidBatch = 61, false;
     /// The batch is larger than the topic's `max_batch_bytes`.
     BatchTooLarge = 62, false;
-    /// The stored data at this offset is damaged; it was quarantined and will not be served.
+    /// The stored data at this offset is corrupt. It has been quarantined and will not be served.
     CorruptData = 63, false;
-    /// The offset is not known yet: the leader is new and has not learned the high watermark.
+    /// A newly elected leader has not established its high watermark yet.
     OffsetNotAvailable = 64, true;
-    /// A record batch has a wrong CRC: it was damaged on its way. Nothing was appended.
+    /// A record batch was corrupted in transit and failed its CRC check. Nothing was appended.
     DamagedBatch = 65, true;
 
-    /// A record's timestamp is too far from the time at which it arrived, by its topic's settings.
+    /// A record's timestamp is outside the range that the topic allows.
     InvalidTimestamp = 66, false;
 
-    /// The disk is full; produce is refused until space returns.
+    /// The disk is full. Produce requests are rejected until space is available.
     DiskFull = 80, true;
-    /// The data directory failed (I/O error, failed flush) and takes no writes until an operator
-    /// acts.
+    /// The data directory had an I/O or fsync error, and rejects writes until an operator
+    /// intervenes.
     StorageFailed = 81, false;
 
-    /// No member of that id in the group: it left, was removed, or never joined. Join again.
+    /// The group has no member with this id: it left, was removed, or never joined. Rejoin the
+    /// group.
     UnknownMember = 100, false;
-    /// The member's epoch is invalid: other members hold its partitions now. Drop them and join
-    /// again.
+    /// The member was fenced, and others now own its partitions. Release them and rejoin.
     FencedMemberEpoch = 101, false;
-    /// The member's epoch is outdated; the next heartbeat returns the current one.
+    /// The member epoch is outdated. A heartbeat returns the current one.
     StaleMemberEpoch = 102, true;
-    /// A later request of the same member arrived first; this one changed nothing.
+    /// A later request from the same member overtook this one, which had no effect.
     StaleRequest = 103, false;
-    /// There is no group of that name.
+    /// The group does not exist.
     UnknownGroup = 104, false;
-    /// The group has members, and the request is only for groups without members.
+    /// The operation requires a group without members.
     GroupNotEmpty = 105, false;
-    /// The name of a group, member, instance or client breaks the rules.
+    /// A group name, member id, instance id or client id is invalid.
     InvalidGroup = 106, false;
-    /// The group's members speak another group protocol, or have no assignor in common.
+    /// The group's members use a different group protocol, or have no assignor in common.
     GroupProtocolMismatch = 107, false;
-    /// The group has its most members, or the broker its most groups.
+    /// The group has reached its member limit, or the broker its group limit.
     GroupFull = 108, false;
-    /// Another process has taken over this static member's place.
+    /// Another process has joined with this instance id.
     FencedInstance = 109, false;
-    /// The static member's place is held by a process that has neither left nor timed out.
+    /// The instance id is in use by a process that has neither left nor timed out.
     UnreleasedInstance = 110, true;
-    /// The subscription's regular expression cannot be used.
+    /// The subscription's regular expression is invalid.
     InvalidRegex = 111, false;
-    /// There is no assignor of that name.
+    /// The assignor does not exist.
     UnknownAssignor = 112, false;
-    /// The member may not commit for this partition: it does not hold it.
+    /// The member cannot commit for a partition that it does not own.
     NotAssigned = 113, false;
-    /// The metadata beside an offset is too long.
+    /// The offset's metadata is too long.
     OffsetMetadataTooLarge = 114, false;
-    /// A transaction with an offset for this partition has not ended yet.
+    /// An open transaction has a pending offset for this partition.
     UnstableOffset = 115, true;
-    /// Classic groups: the generation is not the group's.
+    /// Classic groups: the generation is not the current one.
     IllegalGeneration = 116, false;
-    /// Classic groups: the members are joining anew; join as well.
+    /// Classic groups: the group is rebalancing. Rejoin it.
     RebalanceInProgress = 117, false;
-    /// Classic groups: join again with the member id given.
+    /// Classic groups: rejoin with the returned member id.
     MemberIdRequired = 118, false;
-    /// There is no such change of offsets to undo.
+    /// There is no such offset reset to undo.
     UnknownSeek = 119, false;
     /// This broker does not coordinate the group or transaction; look up the coordinator.
     NotCoordinator = 120, true;
-    /// The coordinator is reading its log.
+    /// The coordinator is loading its log.
     CoordinatorLoading = 121, true;
-    /// Share groups: the sender does not hold the record's lock. It has expired, or the leader has
-    /// changed.
+    /// Share groups: the record's lock has expired or was lost. The record may be delivered again.
     InvalidRecordState = 122, false;
 
     /// A newer process has taken over this producer's transactional id.
@@ -190,21 +192,21 @@ error_codes! {
     InvalidProducerEpoch = 141, false;
     /// The transactional id does not belong to this producer id.
     InvalidProducerId = 142, false;
-    /// The batch does not follow the last one of this producer.
+    /// The batch's sequence number does not follow the producer's previous batch.
     OutOfOrderSequence = 143, false;
-    /// The transaction's state does not allow the request.
+    /// The operation is not valid in the transaction's current state.
     InvalidTransactionState = 144, false;
-    /// The transactional id's last transaction is still ending.
+    /// The previous transaction of this transactional id is still completing.
     ConcurrentTransactions = 145, true;
-    /// The marker is from a former coordinator.
+    /// The marker is from a coordinator that has been replaced.
     TransactionCoordinatorFenced = 146, false;
     /// The coordinator aborted the transaction: it timed out, or an operator ended it.
     TransactionAborted = 147, false;
-    /// The timeout of transactions is out of range.
+    /// The transaction timeout is out of range.
     InvalidTransactionTimeout = 148, false;
     /// The transactional id is unknown.
     UnknownTransaction = 149, false;
-    /// The partition is not verified as part of the transaction, or no longer; verify again.
+    /// The partition is not known to be part of the transaction. Retry to verify it again.
     TransactionUnverified = 150, true;
 
     /// The schema registry has no such subject.
@@ -249,7 +251,9 @@ impl<'de> Deserialize<'de> for ErrorCode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message} ({})", code.name())]
 pub struct Failure {
+    /// An unknown code counts as not retriable.
     pub code: ErrorCode,
+    /// For people. It has at most 4 KiB, and its wording may change.
     pub message: String,
 }
 

@@ -114,7 +114,9 @@ impl fmt::Debug for DirectoryId {
 /// One partition of one topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct TopicPartition {
+    /// A topic that is deleted and created again has a new id.
     pub topic_id: TopicId,
+    /// The first partition is 0.
     pub partition: PartitionIndex,
 }
 

@@ -3,6 +3,9 @@
 //! Structures are MessagePack arrays in field order. They evolve by adding optional fields at the
 //! end: a reader fills what is missing with the default and skips what it does not know. Fields are
 //! identified by their position, so a writer may omit a field only if it omits all later ones.
+//!
+//! The manual's reference of the protocol is generated from these types and their doc comments, so
+//! the comments are also for those who write a client in another language.
 
 mod access;
 mod addresses;

@@ -144,7 +144,7 @@ def main(book: Path) -> None:
         page.keyboard.press("/")
         problems += unanswered(page, book)
         # The reference and the internals rank lower, but can be found.
-        for words, place in [("cluster remove-controller", "commands/"), ("QueueFetchRequest", "node-protocol")]:
+        for words, place in [("cluster remove-controller", "commands/"), ("QueueFetchRequest", "protocol-messages")]:
             if not any(place in result for result in search(page, words)):
                 problems.append(f"{words!r} does not find {place}")
     if problems:

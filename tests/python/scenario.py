@@ -14,6 +14,7 @@ import tidemark_client as tidemark
 from tidemark_client import Acks, Api, Client, Code, Failed, Frame, Kind, OffsetQuery, Record, TopicPartition
 
 DOCUMENT = Path(__file__).parents[2] / "docs" / "protocol.md"
+VECTORS = Path(__file__).parents[2] / "protocol/tests/protocol/document/frames.md"
 START = int(time.time() * 1000) - 3_600_000  # recent: retention goes by the timestamps of records
 QUIET = 0.3  # seconds without a push that show that none is coming
 
@@ -47,7 +48,7 @@ def fails(what: str, code: Code, action: Callable[[], Any]) -> None:
 
 def examples() -> dict:
     """The bytes of every block of hex, by name."""
-    blocks = re.findall(r"^```hex name=(\S+)\n(.*?)^```", DOCUMENT.read_text(), re.MULTILINE | re.DOTALL)
+    blocks = re.findall(r"^```hex name=(\S+)\n(.*?)^```", DOCUMENT.read_text() + VECTORS.read_text(), re.MULTILINE | re.DOTALL)
     return {
         name: bytes.fromhex("".join(line.split("#")[0] for line in block.splitlines()))
         for name, block in blocks

@@ -30,7 +30,7 @@ pub(super) fn begin(handler: &NativeHandler, frame: &Frame, replier: Replier) ->
     ready(frame, reply)
 }
 
-/// A third field that is not a cursor is skipped like an unknown one, as `docs/protocol.md` promises.
+/// A third field that is not a cursor is skipped like an unknown one, as `MetadataRequest::from` promises.
 pub(super) fn decode_request(frame: &Frame) -> Result<MetadataRequest, Failure> {
     #[derive(Deserialize)]
     struct Selection {

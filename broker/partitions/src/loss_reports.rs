@@ -6,7 +6,9 @@
 //! `damaged/` first, and only an operator ends it, by deleting that file.
 //!
 //! [Unconfirmed transactions](crate::unconfirmed) have such a file too, which also ends when they do.
-//! It has the offset below which they began, unless that is unknown.
+//! It has the offset below which they began, unless that is unknown:
+//! `"TDUE" | u16 version | u64 offset | u32 CRC-32`, big-endian. A file that is empty or corrupt covers
+//! the whole log.
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,7 @@
 //! Batches that a broker writes into a log that it has copied: fillers and barriers.
+//!
+//! A barrier is a control batch with the key `00 00 54 42`. In version 1 its value is six zero bytes.
+//! Version 2 appends a big-endian i64: the lowest producer id that is carried over.
 
 use std::ops::Range;
 

@@ -18,15 +18,20 @@ pub enum Mechanism {
 
 wire_enum!(Mechanism { ScramSha256 = 1, ScramSha512 = 2 });
 
-/// What a broker needs to check a password, and to prove to the client that it knows the user.
+/// A SCRAM credential (RFC 5802): what a broker needs to check a password, and to prove to the
+/// client that it knows the user. The client derives it, so no request contains the password.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verifier {
     pub mechanism: Mechanism,
+    /// From 4,096 to 16,384.
     pub iterations: u32,
+    /// Up to 1,024 bytes.
     #[serde(with = "serde_bytes")]
     pub salt: Vec<u8>,
+    /// It has 32 bytes for SHA-256, and 64 for SHA-512.
     #[serde(with = "serde_bytes")]
     pub stored_key: Vec<u8>,
+    /// The same length as `stored_key`.
     #[serde(with = "serde_bytes")]
     pub server_key: Vec<u8>,
 }
@@ -58,7 +63,7 @@ wire_enum!(ResourceKind { Topic = 2, Group = 3, Cluster = 4, TransactionalId = 5
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
 pub enum Pattern {
-    /// By the whole name; `*` is each name.
+    /// By the whole name; `*` is each name except those of the internal topics.
     Literal,
     /// By the beginning of the name.
     Prefixed,
@@ -78,9 +83,11 @@ pub enum Operation {
     Delete,
     Alter,
     Describe,
+    /// For compatibility with Kafka's tools. No native API requires it.
     ClusterAction,
     DescribeConfigs,
     AlterConfigs,
+    /// On the cluster: getting a producer id without write access to any topic.
     IdempotentWrite,
 }
 
@@ -156,7 +163,9 @@ pub enum Permission {
 
 wire_enum!(Permission { Deny = 2, Allow = 3 });
 
-/// Allows or denies one operation to one user.
+/// An ACL, which allows or denies one operation to one user. An operation is authorized if a rule
+/// allows it and none denies it. `Read`, `Write`, `Delete` and `Alter` imply `Describe`, and
+/// `AlterConfigs` implies `DescribeConfigs`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Rule {
     pub resource: ResourceKind,
@@ -174,6 +183,8 @@ pub struct Rule {
 
 /// Changes users, rules and quotas, each by itself: one that is refused leaves the others. They are carried
 /// out in the order of the fields, and what is so already stays so.
+///
+/// A request may have up to 1,000 changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeAccessRequest {
     pub remove_rules: Vec<Rule>,
@@ -199,6 +210,8 @@ pub struct ChangeAccessResponse {
 }
 
 /// Asks any broker for users, rules and quotas.
+///
+/// If it fails with `TooLarge`, ask for one user at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeAccessRequest {
     /// Only this user, and the rules that name it; `None`: all.
@@ -237,6 +250,7 @@ pub struct AccessRefusal {
     pub host: String,
     pub operation: Operation,
     pub resource: ResourceKind,
+    /// The resource name, at most 256 characters.
     pub name: String,
     pub count: u64,
     pub last_ms: TimestampMs,
@@ -257,6 +271,8 @@ pub struct UserDescription {
 }
 
 /// Changes a user's password, and lets the present one work for some more time. It needs feature level 6.
+///
+/// It requires the ACL `alter cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RotatePasswordRequest {
     pub user: String,
@@ -275,6 +291,7 @@ pub struct RotatePasswordResponse {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct QuotaEntity {
     pub user: Option<String>,
+    /// Only Kafka clients have a client id.
     pub client_id: Option<String>,
     pub ip: Option<String>,
 }
@@ -293,6 +310,8 @@ pub struct Quota {
 
 /// Asks whether the caller may do something. A client asks before a request that it can do without, so that it
 /// causes no denial.
+///
+/// It requires no ACL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CheckRightRequest {

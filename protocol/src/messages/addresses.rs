@@ -6,9 +6,13 @@ use crate::{BrokerId, NodeId};
 
 /// Turns the connection into one to another broker, for a client that cannot reach it. The user who
 /// is logged in stays so. Send nothing else until the response has arrived.
+///
+/// The broker then forwards frames in both directions without interpreting them. The other broker
+/// sees the client's user and address. If either connection closes, so does the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RelayRequest {
+    /// A registered broker. The id of the receiving broker changes nothing.
     pub broker_id: BrokerId,
 }
 
@@ -51,11 +55,14 @@ impl ProbeAddressResponse {
 }
 
 /// Asks a node which process it is, and which copies of nodes it has refused.
+///
+/// It requires the ACL `describe cluster`. Nodes send it without an introduction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeNodeRequest {
     /// The sender, if it is a node that wants its `controllers` compared with the receiver's.
     pub node: Option<NodeId>,
+    /// The sender's cluster.
     pub cluster_id: String,
     /// As `id@host:port`.
     pub controllers: Vec<String>,

@@ -12,17 +12,23 @@ use crate::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionIndex, Timestam
 pub type TopicSettings = BTreeMap<String, String>;
 
 /// Brokers, and the topics asked for with their partitions and leaders.
+///
+/// Use pages if the metadata may exceed the limits of one response. Start with an empty topic name
+/// and partition 0, and repeat the request with each response's `page.next`. Any broker can serve
+/// any page. A broker that has no metadata yet responds with `NotReady`, unless the request lists
+/// no topics.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataRequest {
     /// Topics by name; `None` asks for all. Unknown names are absent from the answer.
     pub topics: Option<Vec<String>>,
     /// Further topics by id.
     pub topic_ids: Vec<TopicId>,
-    /// Where the page begins. `None`: everything in one response.
+    /// Where the page begins. `None`: everything in one response. A value that is not a cursor is
+    /// skipped like an unknown field.
     #[serde(default)]
     pub from: Option<PageCursor>,
     /// With a cursor and the ACL `describe cluster`: also lists the topics that the caller may not
-    /// describe, under names that begin with [`Self::HIDDEN_PREFIX`].
+    /// describe. Each is named [`Self::HIDDEN_PREFIX`] and its id or, if it is internal, its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_hidden: bool,
 }
@@ -46,13 +52,18 @@ impl MetadataRequest {
 
 /// In a page, the partitions of the cursor's topic begin at the cursor, and those of the last topic
 /// may continue on the next page.
+///
+/// If the next page should continue a topic and begins with another topic id, the topic was deleted
+/// in between: start again. Pages are not one snapshot, so the lowest `metadata_index` applies to
+/// the whole.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MetadataResponse {
     pub cluster_id: String,
     pub controller_id: Option<BrokerId>,
     /// The broker that answers.
     pub broker_id: BrokerId,
-    /// Index in the metadata log up to which this answer is current.
+    /// Index in the metadata log up to which this answer is current. A response with a lower index
+    /// is older.
     pub metadata_index: u64,
     pub brokers: Vec<BrokerMetadata>,
     /// Sorted by name.
@@ -67,6 +78,7 @@ pub struct MetadataResponse {
 #[expect(clippy::struct_excessive_bools, reason = "any of them goes with any other")]
 pub struct BrokerMetadata {
     pub id: BrokerId,
+    /// The advertised host.
     pub host: String,
     pub port: u16,
     pub rack: Option<String>,
@@ -93,16 +105,20 @@ pub struct TopicMetadata {
     pub id: TopicId,
     /// In order of index, without gaps.
     pub partitions: Vec<PartitionMetadata>,
+    /// The settings that differ from their defaults.
     pub settings: TopicSettings,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionMetadata {
+    /// The broker to produce to and fetch from. `None`: the partition has no leader.
     pub leader: Option<BrokerId>,
     pub leader_epoch: LeaderEpoch,
+    /// Increases with every change to the partition.
     pub partition_epoch: u32,
-    /// In order of preference.
+    /// In order of preference: the first is the preferred leader.
     pub replicas: Vec<BrokerId>,
+    /// The in-sync replicas.
     pub isr: Vec<BrokerId>,
     /// Not in sync, but known to hold everything committed: eligible to lead when no replica is in
     /// sync (KIP-966).
@@ -119,11 +135,14 @@ pub struct PartitionMetadata {
 /// Creates a topic. Answers when it can be produced to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateTopicRequest {
+    /// It has 1 to 249 characters from `A-Z`, `a-z`, `0-9`, `.`, `_` and `-`, and must not be `.`
+    /// or `..`.
     pub name: String,
     /// `None`: the broker's default.
     pub partitions: Option<u32>,
     /// `None`: the broker's default.
     pub replication_factor: Option<u16>,
+    /// Settings that override the defaults; may be empty.
     pub settings: TopicSettings,
     /// Check everything, create nothing.
     pub validate_only: bool,
@@ -132,7 +151,7 @@ pub struct CreateTopicRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreateTopicResponse {
-    /// [`TopicId::ZERO`] when only validated.
+    /// All zeros with `validate_only`.
     pub id: TopicId,
     pub partitions: u32,
     pub replication_factor: u16,
@@ -146,7 +165,8 @@ pub struct DeleteTopicRequest {
     pub name: String,
     pub id: Option<TopicId>,
     pub timeout_ms: u32,
-    /// Whether the topic is deleted although its upload to the cluster's bucket fails.
+    /// Whether the topic is deleted although its upload to the cluster's bucket fails. Otherwise
+    /// the request then fails with `StorageFailed`.
     #[serde(default)]
     pub accepts_backup_problem: bool,
 }
@@ -203,10 +223,13 @@ pub struct AddPartitionsRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AddPartitionsResponse {
+    /// The new total.
     pub partitions: u32,
 }
 
 /// One topic in full, as seen by the broker that answers.
+///
+/// For pages, start with partition 0, and send all requests to the same broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeTopicRequest {
     pub name: String,
@@ -218,6 +241,7 @@ pub struct DescribeTopicRequest {
 /// A page has consecutive partitions and their logs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeTopicResponse {
+    /// A page has consecutive partitions, starting with `from_partition`.
     pub topic: TopicMetadata,
     /// One entry per topic setting, defaults included.
     pub settings: Vec<SettingValue>,
@@ -237,6 +261,7 @@ pub struct SettingValue {
     /// `default`, `file`, `environment`, `flag`, `topic`, `cluster` for an inherited topic default, or
     /// `replicas` for a value that follows from the replication factor.
     pub source: String,
+    /// A one-sentence description.
     pub doc: String,
 }
 
@@ -251,7 +276,7 @@ pub struct LogDescription {
     pub flushed_offset: Offset,
     pub size_bytes: u64,
     pub segments: u32,
-    /// Largest timestamp in the log, `NO_TIMESTAMP` when it is empty.
+    /// Largest timestamp in the log, or -1 when it is empty.
     pub max_timestamp_ms: TimestampMs,
     /// What is wrong with the log, if anything: damaged ranges, a failed directory.
     pub trouble: Option<String>,
@@ -268,6 +293,7 @@ pub struct DescribeBrokerRequest {
 pub struct DescribeBrokerResponse {
     pub id: BrokerId,
     pub cluster_id: String,
+    /// The build version.
     pub version: String,
     pub uptime_ms: u64,
     /// Empty when the broker is ready.
@@ -275,10 +301,13 @@ pub struct DescribeBrokerResponse {
     pub topics: u32,
     pub partitions: u32,
     pub connections: u32,
+    /// Empty unless `include_settings` is set.
     pub settings: Vec<SettingValue>,
 }
 
 /// Asks a broker about its data directories.
+///
+/// For pages, start with an empty name, and send all requests to the same broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeLogDirsRequest {
     /// Where the page begins. `None`: everything in one response.

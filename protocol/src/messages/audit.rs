@@ -172,6 +172,9 @@ impl AuditQuery {
 }
 
 /// Searches the audit log, one page at a time. Any broker serves it.
+///
+/// It requires the ACL `alter cluster`. An event is a duplicate if its `sequence` is not above that
+/// of an earlier one with the same `node` and `run`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SearchAuditRequest {
@@ -191,6 +194,7 @@ impl SearchAuditRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SearchAuditResponse {
+    /// It may be empty before the last page.
     pub events: Vec<AuditEvent>,
     /// Where the next page begins. `None`: this is the last one.
     pub next: Option<Offset>,
@@ -234,9 +238,12 @@ pub struct AuditStoreResponse {
 
 /// Tells the audit log whose requests a connection passes on. It changes no permissions, and must
 /// precede [`super::ActForRequest`].
+///
+/// Once nodes need certificates, it requires the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DeclareActorRequest {
+    /// Its `via` is replaced by the address of the connection.
     pub actor: AuditActor,
 }
 

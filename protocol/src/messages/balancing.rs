@@ -52,6 +52,8 @@ impl ReplicaLoad {
 }
 
 /// Asks any broker which moves would balance the cluster now. It changes nothing.
+///
+/// It requires the same ACLs as [`PlanMovesRequest`](super::PlanMovesRequest).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlanBalanceRequest {
@@ -88,6 +90,8 @@ impl ExplainedMove {
 
 /// Changes the settings of the continuous balancer that it names, and reads its state. Any broker
 /// answers.
+///
+/// Reading requires the ACL `describe cluster`, and a change `alter cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BalancerRequest {

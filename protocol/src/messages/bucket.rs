@@ -5,10 +5,14 @@ use serde::{Deserialize, Serialize};
 use crate::{PartitionIndex, TimestampMs, TopicId};
 
 /// Asks a broker about the backup of the partitions that it leads.
+///
+/// A client asks every broker, and takes the greatest lag. It requires the ACL `describe cluster`,
+/// or `alter cluster` with `copy_now`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeBucketRequest {
-    /// Whether to start copying everything now, without waiting for `bucket_lag`.
+    /// Whether to start copying everything now, without waiting for `bucket_lag`. The response does
+    /// not wait for the copy.
     pub copy_now: bool,
     /// With `copy_now`: partitions and metadata count as `unprotected` until their objects have been
     /// looked for in the bucket within this time. A cut is taken too, and `lag_ms` is at least its age.
@@ -65,6 +69,8 @@ pub struct DescribeBucketResponse {
 }
 
 /// One step of a restore from the broker's bucket. Every step can be repeated.
+///
+/// It requires the ACL `alter cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent fields of a message")]
@@ -76,6 +82,7 @@ pub struct RestoreRequest {
     pub at_ms: Option<TimestampMs>,
     pub step: RestoreStep,
     pub timeout_ms: u32,
+    /// It is ignored.
     #[serde(default)]
     unused: Option<TimestampMs>,
     /// Whether a step continues after damage, and lists it in `shortfalls`. Otherwise it fails.
@@ -88,6 +95,9 @@ pub struct RestoreRequest {
     /// Whether `Topics` imports the topics' subjects even if the whole registry was restored before.
     #[serde(default)]
     pub imports_subjects: bool,
+    /// The str `Unspecified`; the str `Latest`, which omits the shortfalls about consistency; or a
+    /// map from `Consistent` to [opt u64], the number of a consistent cut or `None` for the newest
+    /// up to `at_ms`.
     #[serde(default)]
     pub state: RestoredState,
     /// Whether the backup of a cluster that enforced its ACLs may be restored although this one does not.
@@ -149,19 +159,21 @@ impl RestoreRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RestoreStep {
-    /// Lists a page of the topics whose names sort after this one. Changes nothing.
+    /// Lists a page of the topics whose names sort after this one. An empty page is the last.
+    /// Changes nothing.
     Plan { after: String },
     /// Finds one topic by its name or its id. It may be deleted. Changes nothing.
     PlanTopic { name: String },
     /// Creates these topics of the backup under these names, with their schemas if the backup is another
     /// cluster's.
     Topics { topics: Vec<(TopicId, String)> },
-    /// Adds the ACLs and quotas, and the users if the backup has their credentials.
+    /// Adds the group settings, ACLs and quotas, and the users if their credentials can be
+    /// decrypted.
     Access,
     /// Restores the offsets and the queue progress in one partition of the backup's groups, for one
     /// restored topic or for all. Those that exist already are kept.
     Groups { partition: PartitionIndex, topic: Option<TopicId> },
-    /// Imports the schema registry with its ids, and its settings.
+    /// Imports the schema registry with its ids, and its settings. Existing schemas are kept.
     Schemas,
     /// Inspects the backups of these topics, as `Topics` would restore them. Changes nothing.
     Survey { topics: Vec<(TopicId, String)> },
@@ -177,6 +189,7 @@ pub struct RestoreResponse {
     pub cluster_id: String,
     /// When the source last wrote its metadata to the bucket.
     pub catalog_ms: TimestampMs,
+    /// The topics that the step has planned or restored.
     pub topics: Vec<BackupTopic>,
     /// The number of steps that restore groups.
     pub group_partitions: u32,
@@ -220,6 +233,7 @@ pub struct RestoreResponse {
 #[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent fields of a message")]
 pub struct BackupTopic {
+    /// The topic's id in the source.
     pub id: TopicId,
     pub name: String,
     pub partitions: u32,
@@ -228,8 +242,9 @@ pub struct BackupTopic {
     pub is_deleted: bool,
     /// Whether a topic of this name exists that was not restored from this one.
     pub is_name_taken: bool,
-    /// Once it is restored: the sum of its partitions' offset ranges, and its greatest timestamp.
+    /// From `Survey` and `Topics`: the sum of its partitions' offset ranges.
     pub records: u64,
+    /// From `Survey` and `Topics`: its greatest timestamp.
     pub max_timestamp_ms: Option<TimestampMs>,
     /// Whether an earlier restore has created it.
     #[serde(default)]

@@ -14,6 +14,7 @@ pub struct BackupProgressRequest {
     /// The time of the newest cut, from the active controller's node. Without it, the response says nothing about
     /// partitions.
     pub cut_ms: Option<TimestampMs>,
+    /// It is ignored.
     unused: bool,
     /// With `cut_ms`: identifies the writer of the object. Another store can have one of that name.
     pub writer: String,
@@ -22,17 +23,21 @@ pub struct BackupProgressRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupProgressResponse {
+    /// Whether the receiver's bucket has that object.
     pub sees_object: bool,
     /// The broker's clock.
     pub wall_ms: TimestampMs,
-    /// Stands for the partitions and leader epochs whose recovery point is known.
+    /// A sum of hashes of the partitions and leader epochs whose recovery point is known.
     pub digest: u64,
     /// The bucket has all that was committed in them this long ago.
     pub lag_ms: u64,
     /// No record of them is later than this. A controller of 0.5.0 needs that.
     pub changed_ms: TimestampMs,
+    /// Always 0.
     unused_time: TimestampMs,
+    /// Always empty.
     unused_trims: Vec<(TopicPartition, Vec<(TimestampMs, Offset)>)>,
+    /// Always empty.
     unused_numbers: Vec<(TopicPartition, u64)>,
     /// The fingerprint of the broker's `bucket_key_file`.
     pub key: Option<String>,
@@ -60,9 +65,10 @@ impl ConsistentCutRequest {
 pub enum CutStep {
     /// Shows that the broker is ready, and how long it takes to respond. Changes nothing.
     Prepare,
-    /// Stops appending for at most this long, and notes where the logs end.
+    /// Stops appending for at most this long, or one second, and notes where the logs end.
     Pause { limit_ms: u32 },
-    /// Appends again. Fails if the pause has ended earlier.
+    /// Appends again. Fails if the pause has ended earlier, or if the decision of a transaction
+    /// cannot be committed.
     Resume,
     /// Lists a page of the positions that follow this partition. An empty page is the last.
     Collect { after: Option<TopicPartition> },
@@ -75,7 +81,8 @@ pub enum CutStep {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConsistentCutResponse {
-    /// Stands for the partitions, transaction coordinators and leader epochs that take part.
+    /// From `Prepare` and `Pause`: a sum of hashes of the partitions, transaction coordinators and
+    /// leader epochs that take part. From `Close`: the sum of the leader epochs, plus one for each.
     pub digest: u64,
     /// Whether all its partitions are as in the cut that `Prepare` names.
     pub is_unchanged: bool,
@@ -97,7 +104,9 @@ pub struct ConsistentCutResponse {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct CutPosition {
+    /// The log start offset.
     pub start: Offset,
+    /// The log end offset.
     pub end: Offset,
     /// The number of the first manifest that was known to have this state.
     pub manifest: u64,

@@ -16,6 +16,8 @@ pub struct VoterId {
 }
 
 /// One message of the quorum, to one controller: the frame's payload. There is no response.
+///
+/// The receiver drops a message that has another `cluster_id` or `to`, or that fails its checksum.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumMessageRequest {
     pub cluster_id: String,
@@ -29,14 +31,17 @@ pub struct QuorumMessageRequest {
 #[non_exhaustive]
 pub struct IntroduceRequest {
     pub node: NodeId,
+    /// The cluster that the node belongs to.
     pub cluster_id: String,
-    /// The highest level that the node supports. Nodes of level 2 leave it out.
+    /// The highest level that the node supports. It applies to all heartbeats, commands and quorum
+    /// messages on the connection. A node that omits it is too old to join.
     #[serde(default)]
     pub feature_level: Option<u8>,
     /// Chosen at random when the node starts. Two processes with the same `directory` are a node and
     /// a copy of it.
     #[serde(default)]
     pub process: Option<u64>,
+    /// The id of its data directory.
     #[serde(default)]
     pub directory: Option<DirectoryId>,
 }
@@ -54,6 +59,9 @@ impl IntroduceRequest {
 }
 
 /// Asks a controller for its identity, when a cluster starts for the first time.
+///
+/// The first election waits until every configured controller has been contacted once. A node that
+/// learns that the cluster has formed without it waits to be added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QuorumHelloRequest {
     pub node: NodeId,
@@ -81,6 +89,7 @@ pub struct QuorumHelloResponse {
 /// A command for the active controller; any other node answers `NotController`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControllerCommandRequest {
+    /// In the encoding of the controller crate.
     #[serde(with = "serde_bytes")]
     pub command: Vec<u8>,
     pub timeout_ms: u32,
@@ -88,6 +97,7 @@ pub struct ControllerCommandRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControllerCommandResponse {
+    /// In the encoding of the controller crate.
     #[serde(with = "serde_bytes")]
     pub answer: Vec<u8>,
     /// A node that has applied the metadata up to this index (exclusive) sees the command's effect.
@@ -113,11 +123,12 @@ pub enum WantedState {
 
 wire_enum!(WantedState { Fenced = 0, Active = 1, ShutDown = 2, ReadOnly = 3, Full = 4 });
 
-/// Keeps a broker's session alive. When the connection that carries it closes, the broker is fenced
-/// at once.
+/// Keeps a broker's session alive. The broker is fenced at once when the connection that carries it
+/// closes, or after `broker_session_timeout` without a heartbeat.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeartbeatRequest {
     pub broker_id: BrokerId,
+    /// The epoch of the broker's registration. Any other value gets `StaleBrokerEpoch`.
     pub broker_epoch: BrokerEpoch,
     /// How far the broker has followed the metadata (exclusive).
     pub metadata_index: u64,
@@ -135,6 +146,9 @@ pub struct HeartbeatResponse {
 }
 
 /// Committed metadata from an index on; waits for some. Any controller answers.
+///
+/// A node that fetches a snapshot in chunks repeats the request until it has all of it. It starts
+/// again at position 0 if the snapshot or the controller changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchMetadataRequest {
     pub node: NodeId,
@@ -154,6 +168,7 @@ pub struct FetchMetadataResponse {
     pub cluster_id: String,
     /// The active controller as far as this one knows, and its term.
     pub leader: Option<NodeId>,
+    /// The current term.
     pub term: u64,
     /// Exclusive end of what is committed.
     pub committed_index: u64,

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::PartitionIndex;
 
-/// Asks a broker for the problems of its own replicas.
+/// Asks a broker for the problems of its own replicas. It requires the ACL `describe cluster`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeDamageRequest {}
@@ -25,7 +25,8 @@ pub struct DescribeDamageResponse {
 pub struct ReplicaProblem {
     pub topic: String,
     pub partition: PartitionIndex,
-    /// A stable name, such as `corrupt`.
+    /// `no_intact_copy`, `leader_lacks_committed`, `unopened`, `corrupt`, `unconfirmed_transaction`
+    /// or `incomplete`. More may be added.
     pub kind: String,
     /// The cause, and what the broker does about it or an operator has to do.
     pub message: String,

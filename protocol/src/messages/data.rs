@@ -10,11 +10,13 @@ use crate::{Failure, LeaderEpoch, Offset, PartitionIndex, TopicId, TopicPartitio
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
 pub enum Acks {
-    /// No answer at all.
+    /// No response is sent, so failures are silent. `durability` is ignored.
     None,
-    /// The leader has appended. May be lost with the leader.
+    /// The leader has appended the records, and with [`Durability::Disk`] has fsynced them. They
+    /// can be lost if the leader fails.
     Leader,
-    /// Every in-sync replica has it, as durably as the request's [`Durability`] asks.
+    /// Every in-sync replica has the records, with the topic's durability, or with the request's if
+    /// that is stronger.
     #[default]
     All,
 }
@@ -57,9 +59,13 @@ wire_enum!(Durability { Topic = 0, Memory = 1, Disk = 2 });
 /// then those of the second, and so on, each partition's part `batch_bytes` long.
 ///
 /// Partitions succeed and fail one by one. With [`Acks::None`] there is no response frame.
+///
+/// If the lengths do not add up to the length of the payload, the request fails with
+/// `InvalidRequest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProduceRequest {
     pub acks: Acks,
+    /// The durability that a replica must reach to acknowledge.
     pub durability: Durability,
     /// How long to wait for `acks`, in milliseconds; after it the answer is `Timeout`, and the
     /// records may yet become readable.
@@ -70,7 +76,27 @@ pub struct ProduceRequest {
     pub transactional_id: Option<String>,
 }
 
-/// One partition's share of a [`ProduceRequest`].
+/// One partition's share of a [`ProduceRequest`]. Its batches are appended all or nothing. They
+/// must be either all new or all retries; a mix fails with `InvalidRequest`.
+///
+/// A batch fails with `BatchTooLarge` if it exceeds the topic's `max_batch_bytes`, and with
+/// `DamagedBatch` if its CRC does not match. The partition fails with `InvalidBatch` unless it has
+/// a batch, and each batch meets these conditions:
+///
+/// - It ends within the partition's part of the payload.
+/// - Its magic is 2, its codec is known, and its base offset is not negative.
+/// - It has at least one record. The record count is the last offset delta + 1, and the offset
+///   deltas are 0, 1, 2 and so on.
+/// - Each record matches its length, the records fill the batch exactly, and they are within the
+///   protocol's limits. The keys of headers are UTF-8.
+/// - The max timestamp is the largest timestamp of its records, or -1 if all are negative.
+/// - Attribute bits 3 and 5 to 15 are 0.
+/// - A batch with a producer id has an epoch and a sequence number. A transactional batch has a
+///   producer id.
+/// - In a compacted topic, every record has a key.
+///
+/// The broker does not check the records' attributes, or that the base timestamp is that of the
+/// first record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProducePartition {
     pub partition: TopicPartition,
@@ -110,18 +136,28 @@ pub struct ProduceReceipt {
 /// `max_wait_ms`. The first batch found is returned whole even when it is longer than `max_bytes`,
 /// so that a reader always makes progress; it may start below the offset asked for, since batches
 /// are never split.
+///
+/// An offset below the log start or above the leader's log end fails with `OffsetOutOfRange`. One
+/// between the high watermark and the log end waits. A partition that fails completes the whole
+/// fetch, so remove it from the list or back off before the next one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchRequest {
+    /// With 0, the broker responds immediately.
     pub max_wait_ms: u32,
+    /// With 0, the broker responds immediately. A partition that has more records than one read
+    /// returns counts with its `max_bytes`.
     pub min_bytes: u32,
-    /// Most payload bytes in the answer, over all partitions.
+    /// Most payload bytes in the answer, over all partitions. The broker may apply a lower limit.
     pub max_bytes: u32,
     /// Served in this order. Only the first batch of the answer may exceed the bounds: rotate the
     /// list, or a long batch blocks its partition.
     pub partitions: Vec<FetchPartition>,
     #[serde(default)]
     pub isolation: Isolation,
-    /// The consumer's rack. If present, an in-sync follower serves the request too.
+    /// The consumer's rack. Unless it is absent or empty, an in-sync follower serves the request
+    /// too, up to its own high watermark. The client chooses that follower from `isr` and the
+    /// brokers' `rack` in the metadata. A follower reports every failure of a partition as
+    /// `NotLeader`. Read from the leader for a while after that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
 }
@@ -131,14 +167,17 @@ pub struct FetchRequest {
 pub struct FetchPartition {
     pub partition: TopicPartition,
     pub leader_epoch: Option<LeaderEpoch>,
+    /// The next offset to read.
     pub offset: Offset,
     /// Most payload bytes from this partition.
     pub max_bytes: u32,
 }
 
-/// Payload: the batches of each partition in the order of the request.
+/// Payload: the batches of each partition in the order of the request. A partition that failed has
+/// none.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchResponse {
+    /// In the order of the request.
     pub partitions: Vec<Result<FetchedPartition, Failure>>,
 }
 
@@ -166,15 +205,23 @@ pub struct FetchedPartition {
 /// A subscription ends with exactly one last push, without a partition and with the outcome
 /// `Cancelled`: after a `Cancel` frame (drop the pushes in between), when no partition is left, or
 /// when the broker stops. After it the correlation is free.
+///
+/// The balance of credit is an i64 without a cap. Treat any push without a partition as the last
+/// one, whatever its code. A `Cancel` frame that crosses the last push has no effect, and a closed
+/// connection ends its subscriptions without a last push. A connection may have 256 subscriptions;
+/// further ones fail with `Overloaded`. List each partition only once, because its pushes would be
+/// indistinguishable.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscribeRequest {
+    /// The initial credit.
     pub credit_bytes: u32,
-    /// Most payload bytes in one push, except that a batch is never split.
+    /// Most payload bytes in one push, except that a batch is never split. The broker may apply a
+    /// lower limit.
     pub max_push_bytes: u32,
     pub partitions: Vec<SubscribePartition>,
     #[serde(default)]
     pub isolation: Isolation,
-    /// The consumer's rack. If present, an in-sync follower serves the request too.
+    /// As in [`FetchRequest::rack`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rack: Option<String>,
 }
@@ -184,12 +231,14 @@ pub struct SubscribeRequest {
 pub struct SubscribePartition {
     pub partition: TopicPartition,
     pub leader_epoch: Option<LeaderEpoch>,
+    /// As in a fetch, the first batch may start below it, and an offset that is out of range fails.
     pub offset: Offset,
 }
 
 /// One outcome per partition; those that failed are not part of the subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscribeResponse {
+    /// In the order of the request.
     pub partitions: Vec<Result<SubscribedPartition, Failure>>,
 }
 
@@ -203,15 +252,20 @@ pub struct SubscribedPartition {
 
 /// Header of a `Push` frame. An error ends the subscription for that partition. In the last push,
 /// which ends the whole subscription, `partition` is `None`.
+///
+/// A push with an error has no payload. A successful push without a payload reports a new high
+/// watermark.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PushHeader {
     pub partition: Option<TopicPartition>,
+    /// Its `batch_bytes` is the length of the payload.
     pub outcome: Result<FetchedPartition, Failure>,
 }
 
 /// Header of a `Credit` frame; its correlation names the subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CreditHeader {
+    /// The amount that is added to the credit.
     pub bytes: u32,
 }
 

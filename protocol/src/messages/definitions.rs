@@ -24,8 +24,11 @@ pub struct ListSettingsResponse {
 /// Something that a file defines.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Definition {
+    /// The name and the value of a setting.
     TopicSetting(String, String),
+    /// The name and the value of a setting.
     GroupSetting(String, String),
+    /// The name of a user.
     User(String),
     Rule(Rule),
     Quota(QuotaEntity, Quota),
@@ -34,6 +37,7 @@ pub enum Definition {
 /// Asks whether definitions are valid, each by itself. It reads and changes no state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CheckDefinitionsRequest {
+    /// At most 1,000.
     pub definitions: Vec<Definition>,
 }
 

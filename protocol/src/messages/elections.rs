@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BrokerEpoch, BrokerId, Failure, LeaderEpoch, Offset, TopicPartition};
 
-/// Asks a broker for the state of its own replicas. Only nodes may send it.
+/// Asks a broker for the state of its own replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeLogsRequest {
@@ -65,7 +65,6 @@ pub struct ReplicaLog {
 }
 
 /// Makes replicas of partitions without a leader apply deletions that another replica has applied.
-/// Only nodes may send it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RaiseLogStartsRequest {
@@ -88,6 +87,9 @@ impl RaiseLogStartsRequest {
 pub struct RaiseLogStartsResponse {}
 
 /// Compares the logs of partitions, and asks which replica an election would choose. Changes nothing.
+///
+/// Any broker answers, for up to [`Self::PARTITIONS_MAX`] partitions. It requires the ACL
+/// `describe cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PlanElectionsRequest {

@@ -6,6 +6,8 @@ use super::GroupLag;
 use crate::{Failure, TopicId};
 
 /// Asks a broker for the total lag of groups that it coordinates.
+///
+/// A group that the caller may not describe gets an error, which is not audited as a denial.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SummarizeGroupsRequest {
@@ -64,6 +66,8 @@ impl GroupSummary {
 }
 
 /// Asks the coordinator of a Streams group for its tasks.
+///
+/// It requires the ACL `describe` on the group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeTasksRequest {
@@ -73,7 +77,8 @@ pub struct DescribeTasksRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeTasksResponse {
-    /// Why the group is not ready.
+    /// Why the group is not ready. It names topics only if the caller may describe all of the
+    /// group's.
     pub problem: Option<String>,
     pub members: Vec<MemberTasks>,
 }

@@ -22,6 +22,9 @@ wire_enum!(CoordinatorKind { Group = 0, Transaction = 1 });
 
 /// Asks any broker for the coordinator of a group or transactional id. Creates the internal topic
 /// if there is none yet.
+///
+/// Look the coordinator up again after `NotCoordinator`, `NotReady` or a lost connection. After
+/// `CoordinatorLoading`, back off and retry on the same broker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FindCoordinatorRequest {
     pub kind: CoordinatorKind,
@@ -47,6 +50,23 @@ pub struct GroupSubscription {
 }
 
 /// Joins a group, stays in it, or leaves it. A member sends one at a time.
+///
+/// The next heartbeat on the same connection releases a response that the broker is holding back.
+/// Two members never consume a partition at the same time if each follows these rules:
+///
+/// 1. It chooses a new random `member` for each process, and increases `sequence` with every
+///    request, also across connections.
+/// 2. It reports in `owned` every partition that it consumes or may be about to consume, from the
+///    response that assigned it until it has released it.
+/// 3. It releases every partition that is missing from a response's `assignment` within
+///    `rebalance_timeout_ms` of sending the request, and then reports that.
+/// 4. It stops consuming if no request that it sent within the last `session_timeout_ms` has
+///    received a response.
+///
+/// After `UnknownMember` or `FencedMemberEpoch`, a member releases all its partitions and joins
+/// again with epoch 0. After `StaleRequest`, it retries with a higher `sequence`. A new coordinator
+/// responds with `StaleRequest` if the first request that it sees from a member joins, leaves or
+/// releases partitions, because that request may be stale.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupHeartbeatRequest {
     pub group: String,
@@ -100,6 +120,9 @@ pub struct GroupMember {
 }
 
 /// Commits offsets. Answered when they are on stable storage on every in-sync replica.
+///
+/// A member may commit only for the partitions that it owns, including those that it has not
+/// finished revoking. Other partitions fail with `NotAssigned`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitOffsetsRequest {
     pub group: String,
@@ -113,7 +136,7 @@ pub struct CommitOffsetsRequest {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OffsetToCommit {
     pub partition: TopicPartition,
-    /// The next record to read.
+    /// The next record to read. The value 2^64 - 1 deletes the committed offset.
     pub offset: Offset,
     /// Of the last record read.
     pub leader_epoch: Option<LeaderEpoch>,
@@ -127,7 +150,7 @@ pub struct CommitOffsetsResponse {
     pub partitions: Vec<Result<(), Failure>>,
 }
 
-/// Reads committed offsets.
+/// Reads committed offsets. The response contains only commits that can no longer be lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchOffsetsRequest {
     pub group: String,
@@ -137,8 +160,8 @@ pub struct FetchOffsetsRequest {
     pub partitions: Option<Vec<TopicPartition>>,
     /// Refuse partitions with an offset in a transaction that has not ended.
     pub require_stable: bool,
-    /// Whether negative offsets are returned in their stored form. Otherwise they count as none. Only a
-    /// broker that forwards the request of a Kafka client sets it.
+    /// Whether a Kafka client's negative offset -n is returned as 2^64 - 1 - n. Otherwise it counts
+    /// as none. Only a broker that forwards the request of a Kafka client sets it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub with_negative: bool,
 }
@@ -179,7 +202,8 @@ pub struct DeleteOffsetsResponse {
     pub partitions: Vec<Result<(), Failure>>,
 }
 
-/// Sets a group's offsets while it has no members. [`UndoSeekRequest`] restores the old ones.
+/// Sets a group's offsets. It fails with `GroupNotEmpty` while the group has members.
+/// [`UndoSeekRequest`] restores the old offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeekGroupRequest {
     pub group: String,
@@ -201,7 +225,8 @@ pub struct SeekTarget {
 /// An operator's change of a group's offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GroupSeek {
-    /// Grows within the group; `None` in the answer to the request that makes the change.
+    /// Grows within the group; `None` in the answer to the request that makes the change, and in a
+    /// dry run.
     pub id: Option<u64>,
     pub at_ms: TimestampMs,
     pub by: String,
@@ -226,7 +251,8 @@ pub struct SeekGroupResponse {
     pub seek: GroupSeek,
 }
 
-/// Restores the offsets that a [`SeekGroupRequest`] replaced.
+/// Restores the offsets that were replaced by a [`SeekGroupRequest`], or by a non-member's commit
+/// to a group that has had members. An undo can itself be undone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UndoSeekRequest {
     pub group: String,
@@ -244,7 +270,7 @@ pub struct UndoSeekResponse {
     pub seek: GroupSeek,
 }
 
-/// Asks for the operators' changes that a group remembers.
+/// Asks for the last ten changes that operators have made to a group's offsets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SeekHistoryRequest {
     pub group: String,
@@ -288,7 +314,8 @@ pub struct ListGroupsResponse {
     pub groups: Vec<GroupListing>,
     /// Partitions of the internal topic led here whose groups are missing, and why.
     pub unavailable: Vec<UnavailableGroups>,
-    /// Partitions of the internal topic whose groups are all listed.
+    /// Partitions of the internal topic whose groups are all listed. A partition that no broker
+    /// reports has no coordinator at present.
     #[serde(default)]
     pub partitions: Vec<PartitionIndex>,
 }
@@ -328,11 +355,13 @@ pub struct DescribeGroupResponse {
     /// Grows with every change of members, subscriptions or topics; the generation of a classic
     /// group.
     pub epoch: i32,
-    /// The assignor of a classic group's leader.
+    /// The assignor of a classic group's leader, `share` for a share group, or [`STREAMS`] for a
+    /// Streams group. A Streams group is `PreparingRebalance` while its topics do not fit, and
+    /// `CompletingRebalance` while an assignment is pending.
     pub protocol: Option<String>,
     pub coordinator: BrokerId,
     pub members: Vec<MemberDescription>,
-    /// Former members and why they left, oldest first, since this coordinator took over.
+    /// The last ten members that were removed since this coordinator took over, oldest first.
     pub removals: Vec<MemberRemoval>,
 }
 
@@ -413,7 +442,7 @@ wire_enum!(RemovalReason {
     Replaced = 5
 });
 
-/// Deletes a group without members, and its offsets.
+/// Deletes a group and its offsets. It fails with `GroupNotEmpty` while the group has members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteGroupRequest {
     pub group: String,
@@ -423,7 +452,8 @@ pub struct DeleteGroupRequest {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteGroupResponse {}
 
-/// Removes a member from its group. It may join again.
+/// Removes a member from its group. Its partitions are reassigned immediately, and its commits are
+/// rejected. It may join again.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RemoveMemberRequest {
     pub group: String,

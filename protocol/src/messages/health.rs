@@ -74,6 +74,9 @@ impl HealthFinding {
 }
 
 /// Asks any node for the health of the whole cluster.
+///
+/// It requires the ACL `describe cluster`, and no active controller. The node first has the others
+/// check themselves, and waits up to 2 s for them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeHealthRequest {}

@@ -4,7 +4,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Asks a broker for its own samples.
+/// Asks a broker for its own samples of the last hour. It requires the ACL `describe cluster`, and
+/// for a group also `describe` on that group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeHistoryRequest {
@@ -35,6 +36,7 @@ pub struct DescribeHistoryResponse {
 pub struct TrafficSample {
     /// Time since the interval ended.
     pub age_ms: u64,
+    /// Length of the interval.
     pub duration_ms: u64,
     /// Written by producers.
     pub bytes_in: u64,
@@ -52,6 +54,7 @@ pub struct TrafficSample {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct LagSample {
+    /// Time since the sample was taken.
     pub age_ms: u64,
     pub records: u64,
 }

@@ -15,7 +15,8 @@ pub struct DescribeLagRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeLagResponse {
-    /// By topic id and partition.
+    /// By topic id and partition. All partitions that the caller may not describe become one entry,
+    /// with a topic id of all ones and the error `NotAuthorized`.
     pub partitions: Vec<GroupLag>,
 }
 
@@ -74,7 +75,8 @@ pub struct MeasureLagResponse {
     pub partitions: Vec<Result<PartitionLag, Failure>>,
 }
 
-/// Asks a broker whether it has recently throttled the fetches of a group's members.
+/// Asks a broker whether it has throttled the fetches of a group's members in the last 30 s. It
+/// requires the ACL `describe` on the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeThrottlingRequest {
     pub group: String,

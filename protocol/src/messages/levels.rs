@@ -41,6 +41,9 @@ impl NodeLevel {
 }
 
 /// Raises the cluster's feature level, unless it is that high already. This cannot be undone.
+///
+/// Any broker answers. It requires the ACL `alter cluster`, and fails while a node is down or does
+/// not support the level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RaiseLevelRequest {
@@ -68,6 +71,8 @@ impl RaiseLevelResponse {
 }
 
 /// Sets or removes the pin that keeps the cluster's feature level from rising by itself.
+///
+/// Any broker answers. It requires the ACL `alter cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PinLevelRequest {

@@ -10,8 +10,10 @@ use super::Mechanism;
 /// is that of the user, or the login is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthenticateRequest {
+    /// The same in both requests.
     pub mechanism: Mechanism,
-    /// As RFC 5802 writes it.
+    /// As RFC 5802 writes it, such as `n,,n=shop,r=rOprNGfwEbeRWgbNEkqO`. The password is not
+    /// normalized.
     #[serde(with = "serde_bytes")]
     pub message: Vec<u8>,
 }
@@ -23,9 +25,11 @@ pub struct AuthenticateResponse {
     pub message: Vec<u8>,
 }
 
-/// Logs in with an OAuth bearer token. The broker closes the connection when the token has expired.
+/// Logs in with an OAuth bearer token, over TLS only. The broker closes the connection when the
+/// token has expired, unless the request is repeated with a new token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthenticateTokenRequest {
+    /// The JWT.
     pub token: String,
 }
 
@@ -44,10 +48,15 @@ pub struct AuthenticateTokenResponse {
 
 /// Makes the connection that of a user whom the sender has authenticated, so that the user's ACLs and
 /// quotas apply to all later requests. It needs the cluster's certificate, and cannot be undone.
+///
+/// A connection without that certificate gets `NotAuthorized`, and an unknown user
+/// `NotAuthenticated`. Wait for the response before sending anything else. Close the connection
+/// after any failure, and when the user's credentials expire or change.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ActForRequest {
-    /// The user's name in ACLs.
+    /// The user's name in ACLs. It must not be `*` or `ANONYMOUS`, and is empty only with
+    /// `is_anonymous`.
     pub user: String,
     /// The IP address that the user connects from, for ACLs that name hosts.
     pub address: String,

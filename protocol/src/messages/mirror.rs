@@ -66,13 +66,15 @@ impl GroupPatterns {
     }
 }
 
+/// Checks, starts, promotes or deletes a mirror. It requires the ACL `alter cluster`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ChangeMirrorRequest {
     pub name: String,
     pub action: MirrorAction,
     pub timeout_ms: u32,
-    /// `None` from a client of 0.5.0. Read it with [`Self::waivers`].
+    /// The findings that do not block the action. A client of 0.5.0 sends `None`; see
+    /// [`Self::waivers`].
     #[serde(default)]
     waivers: Option<Vec<MirrorWaiver>>,
 }
@@ -144,7 +146,8 @@ pub enum MirrorAction {
         #[serde(default)]
         promotion: Option<PromotionOptions>,
     },
-    /// Forgets the stored findings about these topics, or all of the mirror's if `topics` is empty.
+    /// Forgets the stored findings about these topics, or all of the mirror's if `topics` is empty,
+    /// and returns them as warnings.
     Accept { topics: Vec<String> },
 }
 
@@ -233,7 +236,9 @@ pub struct ChangeMirrorResponse {
 pub struct OlderRecords {
     pub topic: String,
     pub partition: PartitionIndex,
+    /// The first offset that the retention here keeps.
     pub start: Offset,
+    /// The exclusive end of those offsets.
     pub end: Offset,
 }
 
@@ -262,6 +267,9 @@ pub struct MirrorTopic {
 }
 
 /// Asks any broker about all mirrors.
+///
+/// It requires the ACL `describe cluster`, and `alter cluster` for the text of problems and
+/// warnings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct DescribeMirrorsRequest {
@@ -310,6 +318,8 @@ pub struct MirrorStatus {
 }
 
 /// Asks the leader of a mirrored partition to compare a part of it with the source.
+///
+/// It requires the ACL `alter cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct VerifyMirrorRequest {
@@ -363,6 +373,7 @@ pub struct MirrorProgressResponse {
     pub partitions: Vec<(TopicPartition, CopyProgress)>,
     /// Only the supervisor knows it.
     pub offsets_age_ms: Option<u64>,
+    /// Only the first page has them.
     pub problems: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -396,12 +407,13 @@ pub struct CopyProgress {
 #[non_exhaustive]
 pub struct MirrorOffsetsRequest {
     pub name: String,
-    /// The supervisor's leader epoch, and the number of its reading. Earlier ones are refused.
+    /// The supervisor's leader epoch, and the number of its reading. Earlier ones get
+    /// `StaleRequest`.
     pub sequence: (LeaderEpoch, u64),
     /// The coordinator waits until it has this much metadata.
     pub metadata_index: u64,
     pub groups: Vec<(String, Vec<OffsetToCommit>)>,
-    /// Offsets that the source no longer has.
+    /// Offsets that the source no longer has. Only copied ones are removed.
     #[serde(default)]
     pub removed: Vec<(String, TopicPartition)>,
     /// Whether these are the log starts of topics that are being promoted, and not the source's offsets.

@@ -14,14 +14,17 @@ pub enum OffsetQuery {
     Earliest,
     /// The high watermark: where the next readable record will be.
     Latest,
-    /// The first record with a timestamp at or after the one given.
+    /// The first readable record with a timestamp at or after the one given, or else the high
+    /// watermark. A record without a timestamp is compared as -1.
     Timestamp,
-    /// The record with the largest timestamp.
+    /// The first readable record with the largest timestamp, or the high watermark if no record has
+    /// a timestamp.
     MaxTimestamp,
 }
 
 wire_enum!(OffsetQuery { Earliest = 0, Latest = 1, Timestamp = 2, MaxTimestamp = 3 });
 
+/// Finds an offset in each partition, by position or by time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListOffsetsRequest {
     pub partitions: Vec<ListOffsetsPartition>,
@@ -42,6 +45,7 @@ pub struct ListOffsetsPartition {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListOffsetsResponse {
+    /// In the order of the request.
     pub partitions: Vec<Result<ListedOffset, Failure>>,
 }
 
@@ -55,13 +59,14 @@ pub struct ListedOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-/// Deletes the records below an offset, for good.
+/// Deletes the records below an offset, for good. A partition succeeds once every replica in its
+/// ISR and ELR has deleted them. The whole request fails with `Timeout` after `timeout_ms`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeleteRecordsRequest {
     pub timeout_ms: u32,
     pub partitions: Vec<DeleteRecordsPartition>,
-    /// If it is unclear whether the later records that have left the disks were deleted or offloaded,
-    /// they were offloaded.
+    /// If it is unclear whether the later records that have left the disks were deleted or
+    /// offloaded, they were offloaded. It requires the ACL `alter cluster`.
     #[serde(default)]
     pub keeps_offloaded: bool,
 }

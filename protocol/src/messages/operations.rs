@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{cluster::VoterId, data::wire_enum, levels::FeatureLevels};
 use crate::{BrokerId, Failure, LeaderEpoch, NodeId, Offset, TopicPartition};
 
-/// Asks the active controller for the quorum; any other node answers `NotController`.
+/// Asks for the quorum as the active controller sees it. Any other broker forwards the request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeQuorumRequest {
     /// Also report the feature levels.
@@ -16,7 +16,9 @@ pub struct DescribeQuorumRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DescribeQuorumResponse {
+    /// The active controller.
     pub leader: NodeId,
+    /// The Raft term.
     pub term: u64,
     /// Exclusive end of what is committed in the metadata log.
     pub committed_index: u64,
@@ -43,6 +45,11 @@ pub struct QuorumMember {
 }
 
 /// Adds a controller to the quorum, or removes one. Answers when the change is committed.
+///
+/// Only one change can be in progress. A node must be running to be added, because it has to catch
+/// up first; the response is `Timeout` if that takes too long. An active controller that is asked
+/// to remove itself transfers its leadership and responds with `NotController`; the client then
+/// retries. Adding a voter or removing a node that is none succeeds without effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeQuorumRequest {
     pub node: NodeId,
@@ -63,7 +70,7 @@ pub struct ChangeQuorumResponse {
 pub enum BrokerChange {
     /// Its replicas move to others, and it gets no new ones.
     Drain,
-    /// Gets replicas again.
+    /// It may get replicas again. Moves that are in progress continue.
     Undrain,
     /// Removed from the cluster. Refused while it is alive or holds replicas.
     Unregister,
@@ -88,9 +95,12 @@ pub struct ChangeBrokerResponse {
     pub replicas: u32,
 }
 
-/// Moves replicas, or cancels a move.
+/// Moves replicas, or cancels a move. Answers when that is committed to the metadata. The data is
+/// then copied in the background, across restarts, and `adding` and `removing` of
+/// [`PartitionMetadata`](super::PartitionMetadata) show the progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReassignPartitionsRequest {
+    /// May be empty, to set only the throttle.
     pub moves: Vec<PartitionMove>,
     /// Most bytes per second that a broker fetches for replicas that are not in sync yet, from now
     /// on and for all moves; 0: no bound, `None`: as it is.
@@ -136,6 +146,7 @@ pub struct PlanMovesRequest {
     pub topics: Vec<String>,
     /// Only these partitions; empty: all of the topics.
     pub partitions: Vec<TopicPartition>,
+    /// The brokers that `goal` refers to.
     pub brokers: Vec<BrokerId>,
     /// Replicas per partition afterwards; `None`: as many as there are.
     pub replication_factor: Option<u16>,
@@ -143,6 +154,7 @@ pub struct PlanMovesRequest {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PlanMovesResponse {
+    /// It omits the partitions that need no move.
     pub moves: Vec<PlannedMove>,
     /// Partitions that have to move and for which there is no other broker.
     #[serde(default)]
@@ -155,6 +167,7 @@ pub struct PlannedMove {
     pub topic: String,
     pub partition: TopicPartition,
     pub from: Vec<BrokerId>,
+    /// The preferred leader comes first.
     pub to: Vec<BrokerId>,
 }
 
@@ -166,7 +179,9 @@ pub enum Election {
     Preferred,
     /// The broker named, if it is in sync.
     Transfer,
-    /// Any replica that lives, when none in sync is left: committed records may be lost.
+    /// The broker named, or else the most complete replica that lives, if the partition has no
+    /// leader. With a broker, also if a follower refuses to truncate committed records. Committed
+    /// records may be lost.
     Unclean,
 }
 
@@ -178,7 +193,7 @@ pub struct ElectLeadersRequest {
     pub election: Election,
     /// Empty: all partitions whose leader the election would change.
     pub partitions: Vec<TopicPartition>,
-    /// For [`Election::Transfer`].
+    /// The new leader. [`Election::Transfer`] requires it, and [`Election::Unclean`] accepts it.
     pub to: Option<BrokerId>,
     pub timeout_ms: u32,
 }
@@ -208,7 +223,9 @@ pub struct PartitionReplicas {
     pub leader_epoch: LeaderEpoch,
     pub log_start_offset: Offset,
     pub high_watermark: Offset,
+    /// The leader's log end offset.
     pub log_end_offset: Offset,
+    /// Size of the leader's log.
     pub size_bytes: u64,
     /// The leader first.
     pub replicas: Vec<ReplicaProgress>,
@@ -220,10 +237,12 @@ pub struct ReplicaProgress {
     pub broker: BrokerId,
     /// `None` until it reports in this leader epoch.
     pub log_end_offset: Option<Offset>,
+    /// End of its fsynced records.
     pub flushed_offset: Option<Offset>,
     /// Bytes of batches that it is missing, as an estimate.
     pub lag_bytes: u64,
-    /// Time since it last had every record, in milliseconds; 0 when it has them now.
+    /// Time since it last had every record, in milliseconds, counted at most from the start of the
+    /// leader epoch; 0 when it has them now.
     pub lag_ms: u64,
     pub in_sync: bool,
 }

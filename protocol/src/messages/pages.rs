@@ -8,7 +8,9 @@ use crate::{BrokerId, PartitionIndex};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct PageCursor {
+    /// The page skips the topics whose names sort before this one, bytewise.
     pub topic: String,
+    /// The page skips that topic's partitions below this one.
     pub partition: PartitionIndex,
 }
 

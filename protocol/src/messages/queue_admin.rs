@@ -157,6 +157,7 @@ pub struct RecordCounts {
     pub blocked: u64,
     pub archiving: u64,
     pub parked: u64,
+    /// They are not part of the lag.
     #[serde(default)]
     pub kept: u64,
 }

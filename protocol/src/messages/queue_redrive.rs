@@ -84,10 +84,14 @@ impl FromIterator<Range<Offset>> for OffsetSet {
 
 /// Tells a share group's coordinator which offsets of its dead-letter topic need no redrive any more.
 /// Without letters, it only reads what the coordinator has.
+///
+/// Like [`CommitRedriveRequest`](super::CommitRedriveRequest), it requires the ACL `read` on the
+/// group, on all its topics, and on the dead-letter topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MarkRedrivenRequest {
     pub group: String,
+    /// A partition with ranges of offsets, each with its start and its exclusive end.
     pub letters: Option<(TopicPartition, OffsetSet)>,
 }
 

@@ -45,7 +45,7 @@ pub struct StoredRange {
     pub state: StoredState,
     /// Deliveries that have ended.
     pub deliveries: u16,
-    /// When a delayed record is due, [`Self::NEVER_MS`] for a kept one, and otherwise 0.
+    /// When a delayed record is due, 2^63 - 1 for a parked one that is kept, and otherwise 0.
     pub due_ms: TimestampMs,
 }
 
@@ -71,7 +71,7 @@ impl StoredRange {
 #[non_exhaustive]
 pub struct QueuePage {
     pub number: u32,
-    /// In ascending order. None deletes the page.
+    /// In ascending order. An empty list deletes the page.
     pub ranges: Vec<StoredRange>,
 }
 

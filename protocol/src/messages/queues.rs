@@ -10,6 +10,8 @@ use crate::{Failure, Offset, TopicId, TopicPartition};
 
 /// Starts a share group on topics, and optionally joins it, stays in it or leaves it. It goes to the
 /// group's coordinator.
+///
+/// Fetching needs no membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueHeartbeatRequest {
@@ -17,7 +19,8 @@ pub struct QueueHeartbeatRequest {
     pub topics: Vec<String>,
     /// Where the group starts in a topic that is new to it, unless `share.auto.offset.reset` is set.
     pub starts_at_end: bool,
-    /// A random id that is new for every process. `None` only starts the group.
+    /// A random id that is new for every process, or `http:` and a hash of the topic for the member
+    /// that gateways share. `None` only starts the group.
     pub member: Option<String>,
     /// 0 joins, -1 leaves; otherwise the epoch of the last response.
     pub epoch: i32,
@@ -39,8 +42,9 @@ pub struct QueueHeartbeatResponse {
     pub heartbeat_interval_ms: u32,
 }
 
-/// Acquires records from the partitions of these topics that the broker leads. The response's payload
-/// has their batches.
+/// Acquires records from the partitions of these topics that the broker leads. The response comes
+/// early when the metadata changes. Its payload has the batches of each partition in turn. They may
+/// hold records that were not acquired, which the client must skip.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueFetchRequest {
@@ -67,6 +71,7 @@ impl QueueFetchRequest {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueFetchResponse {
+    /// Any client with the lease may acknowledge these records, over any connection.
     pub lease: u64,
     /// How long the records stay locked.
     pub lock_ms: u32,
@@ -175,6 +180,9 @@ wire_enum!(QueueOutcome { Accept = 1, Release = 2, Reject = 3, Renew = 4, Return
 
 /// Acknowledges records in partitions that the broker leads. It is answered when the outcomes are on
 /// stable storage.
+///
+/// A request may have up to 10,000 records. Accepting, releasing or rejecting a finished or kept
+/// record succeeds without effect. A lost lock is `InvalidRecordState`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct QueueAcknowledgeRequest {

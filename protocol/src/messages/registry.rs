@@ -8,10 +8,13 @@ use super::schemas::{
     SchemaVersion, StoredSchema,
 };
 
+/// Reads or changes the schema registry. Any broker answers, with the ACLs in
+/// `docs/operations/schema-registry.md`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct RegistryRequest {
     pub call: RegistryCall,
+    /// How long to wait for the coordinator.
     pub timeout_ms: u32,
 }
 
@@ -143,6 +146,7 @@ pub struct RegistryResponse {
     pub schema: Option<StoredSchema>,
     /// Whether the call added a version.
     pub is_new: bool,
+    /// Incompatibilities, or warnings.
     pub reasons: Vec<String>,
     /// The settings of the scope itself.
     pub own: RegistrySettings,
@@ -202,6 +206,7 @@ pub struct CatalogPage {
     pub revision: u64,
     /// In the first page: each context with the highest id that is used or reserved in it.
     pub max_ids: Vec<(String, u32)>,
+    /// The versions come first, then the retired ids, and then the settings.
     pub entries: Vec<CatalogEntry>,
     pub has_more: bool,
 }

@@ -13,6 +13,7 @@ use crate::{LeaderEpoch, Offset, TopicPartition};
 pub struct ReadReplicaRequest {
     pub partition: TopicPartition,
     pub offset: Offset,
+    /// Exclusive. The first batch may reach beyond it, and so may a verification.
     pub end_offset: Offset,
     /// Verify the batches as the disk has them, and send none.
     pub verify_only: bool,

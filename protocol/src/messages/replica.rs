@@ -8,6 +8,9 @@ use crate::{BrokerEpoch, BrokerId, ErrorCode, LeaderEpoch, Offset, TopicPartitio
 /// Opens a follower's stream to a leader. After the response the leader sends `Push` frames with
 /// the request's correlation, each a [`ReplicaPushHeader`]; the follower sends
 /// [`ReplicaPositionsRequest`]s on the same connection.
+///
+/// Each stream has its own connection. There is no credit, because the leader sends batches at most
+/// once for each position.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicateRequest {
     pub cluster_id: String,
@@ -52,6 +55,7 @@ pub struct Position {
 pub struct ReplicaPositionsRequest {
     /// Correlation of the [`ReplicateRequest`] whose stream they belong to.
     pub stream: u32,
+    /// The positions that have changed.
     pub positions: Vec<ReplicaPosition>,
     /// For each position, whether a consumer waits for the partition's high watermark. The leader
     /// then sends it without delay. Missing entries are `false`.
@@ -94,7 +98,7 @@ pub struct ReplicaPosition {
 pub struct ReplicaPushHeader {
     pub partitions: Vec<ReplicaPush>,
     /// For each of `partitions`, the CRC-32 of the headers of its batches, as they were while the
-    /// leader led.
+    /// leader led. The follower appends the batches only if it matches.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub headers_crcs: Vec<u32>,
     /// For each of `partitions`: the records from this offset to the leader's log start are offloaded,
@@ -134,5 +138,7 @@ pub enum ReplicaRefusal {
     /// The position is outside the leader's log.
     OutOfRange { log_start_offset: Offset, log_end_offset: Offset },
     /// Any other error: the follower asks again later, or the controller changes its assignment.
+    /// The payload of `NotReady` may be the unconfirmed end that the follower must store first,
+    /// encoded as in its `.transactions` file.
     Error { code: ErrorCode },
 }

@@ -152,6 +152,7 @@ pub struct SchemaDefinition {
     pub references: Vec<SchemaReference>,
     /// Confluent's `metadata` and `ruleSet` as JSON. They are stored for clients, which apply them.
     pub metadata: Option<String>,
+    /// Confluent's `ruleSet`, as JSON.
     pub rules: Option<String>,
 }
 
@@ -200,7 +201,7 @@ impl SchemaDefinition {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct SchemaDigests {
-    /// See [`SchemaDefinition::identity`].
+    /// A SHA-256 of the definition and its dependencies. See [`SchemaDefinition::identity`].
     #[serde(with = "serde_bytes")]
     pub identity: [u8; 32],
     #[serde(with = "serde_bytes")]

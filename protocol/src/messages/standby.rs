@@ -111,6 +111,7 @@ pub struct QueueSummary {
 pub struct GroupQueues {
     pub group: String,
     pub has_members: bool,
+    /// Only a response to another cluster has it.
     pub dead_letter_topic: Option<String>,
     pub topics: Vec<(TopicId, Vec<QueueSummary>)>,
     /// The redriven dead letters beyond [`QueueSummary::redriven`].
@@ -151,6 +152,7 @@ pub struct ExportedQueue {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct MirrorQueuesRequest {
+    /// The name of the mirror.
     pub name: String,
     /// The coordinator waits until it has this much metadata.
     pub metadata_index: u64,

@@ -5,6 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 /// Changes the defaults atomically. Without changes it only reads them. Any broker answers.
+///
+/// Reading requires the ACL `describe-configs cluster`, and a change or its validation
+/// `alter-configs cluster`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TopicDefaultsRequest {
@@ -28,7 +31,7 @@ pub struct TopicDefaultsResponse {
     pub topics_overriding: u32,
     /// The number of topics that can lose records.
     pub topics_at_risk: u32,
-    /// The first of those that the caller may describe, sorted by name.
+    /// The first 1,000 of those that the caller may describe, sorted by name.
     pub at_risk: Vec<TopicAtRisk>,
     /// Why the brokers' configured defaults are not all in effect, in one sentence each.
     pub warnings: Vec<String>,

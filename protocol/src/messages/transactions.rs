@@ -25,22 +25,40 @@ pub struct ProducerIdentity {
 /// Asks for the identity of a new producer.
 ///
 /// Without `transaction` any broker answers, with a new producer id and epoch 0.
+///
+/// Ids are never reused, so a retry is safe. A partition remembers the last five batches of each
+/// producer. It answers a retry of one of them with the original offsets, a gap in the sequence
+/// numbers with `OutOfOrderSequence`, and an old epoch with `InvalidProducerEpoch`.
+///
+/// A partition forgets a producer after a day without writes, or after `producer_idle_timeout` if
+/// memory is short. At the memory limit, the batches of new producers fail with `Overloaded`. The
+/// first batch of an unknown producer may have any sequence number. But if an earlier batch may
+/// have failed with a retriable error on the same connection within the last minute, it fails with
+/// `NotReady`, and only its retry is appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InitProducerIdRequest {
     pub timeout_ms: u32,
+    /// With it, the request goes to the transaction's coordinator. That responds with
+    /// `ConcurrentTransactions` while it aborts the predecessor's transaction, and with `NotReady`
+    /// while it has no producer ids.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub transaction: Option<TransactionalProducer>,
 }
 
 /// A producer with a transactional id. Its predecessor is fenced, and the transaction that it left
 /// open is aborted.
+///
+/// A transactional id expires after 7 days without use. Its producer then gets `InvalidProducerId`,
+/// and can ask for a new producer id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TransactionalProducer {
+    /// It has 1 to 1,000 bytes.
     pub transactional_id: String,
-    /// A transaction that is open for longer is aborted.
+    /// A transaction that is open for longer is aborted. It must not exceed the broker's
+    /// `transaction_timeout_max`.
     pub transaction_timeout_ms: u32,
-    /// From a producer that continues after an error: its identity so far. Any but the current one
-    /// is refused.
+    /// From a producer that continues after an error: its identity so far. It gets its next
+    /// identity, or `ProducerFenced` if another process has taken over.
     pub expected: Option<ProducerIdentity>,
 }
 
@@ -51,10 +69,21 @@ pub struct InitProducerIdResponse {
 
 /// Ends the open transaction, if there is one. Answered when the decision is safe; the markers are
 /// written after that.
+///
+/// A retry with the same identity gets the same response. `TransactionAborted` means that the
+/// cluster has aborted the transaction, after a timeout or for an operator. The producer then sends
+/// [`InitProducerIdRequest`] with `expected`.
+///
+/// A marker is a control batch with one record. Its key is an i16 version and an i16 type, 0 for
+/// abort and 1 for commit. Its value is an i16 version and the i32 coordinator epoch. Every
+/// transaction has its own producer epoch, and its marker carries the next one. A delayed batch
+/// belongs to the transaction if it arrives before the marker, and is rejected afterwards.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndTransactionRequest {
     pub transactional_id: String,
+    /// The transaction's producer id and epoch.
     pub producer: ProducerIdentity,
+    /// Whether to commit. Otherwise the transaction is aborted.
     pub commit: bool,
     pub timeout_ms: u32,
 }
@@ -67,9 +96,14 @@ pub struct EndTransactionResponse {
 
 /// Commits a group's offsets as part of a transaction: they take effect if it commits. For the
 /// coordinator of the group.
+///
+/// If a transaction commits several offsets for one partition, the last to arrive wins. After a
+/// lost response, a producer may retry with the same offsets. It must not send different ones for
+/// those partitions, because the earlier request could arrive last; it aborts instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommitTransactionalOffsetsRequest {
     pub transactional_id: String,
+    /// The transaction's producer id and epoch.
     pub producer: ProducerIdentity,
     pub group: String,
     /// `None`: the sender is no member, and the group must have none.
@@ -90,11 +124,15 @@ pub struct CommitTransactionalOffsetsResponse {
 pub enum TransactionStatus {
     /// It has had no transaction since its producer was initialized.
     Empty,
+    /// A transaction is open.
     Ongoing,
     /// Decided to commit; some partitions have no marker yet.
     Committing,
+    /// The abort is decided, and markers are being written.
     Aborting,
+    /// The last transaction was committed, and all markers are written.
     Committed,
+    /// The last transaction was aborted, and all markers are written.
     Aborted,
 }
 
@@ -107,7 +145,7 @@ wire_enum!(TransactionStatus {
     Aborted = 5
 });
 
-/// Lists the transactional ids that the broker coordinates.
+/// Lists the transactional ids that the broker coordinates. Ask every broker for a complete list.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListTransactionsRequest {}
 
@@ -118,7 +156,8 @@ pub struct ListTransactionsResponse {
     /// Partitions of the internal topic led here whose transactional ids are missing, and why.
     #[serde(default)]
     pub unavailable: Vec<UnavailableTransactions>,
-    /// Partitions of the internal topic whose transactional ids are all listed.
+    /// Partitions of the internal topic whose transactional ids are all listed. A partition that no
+    /// broker reports has no coordinator at present.
     #[serde(default)]
     pub partitions: Vec<PartitionIndex>,
 }
@@ -169,6 +208,9 @@ pub struct AbortTransactionResponse {}
 
 /// Lists the open transactions in the partitions that the broker leads, also those that no
 /// coordinator knows.
+///
+/// A transaction that no coordinator knows never ends by itself. To end it, send
+/// [`WriteMarkersRequest`] with `keeps_epoch` to the partition's leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListOpenTransactionsRequest {}
 
@@ -196,6 +238,8 @@ pub struct OpenTransaction {
 
 /// Asks the coordinator to add partitions to a transaction. Their leader sends it before it appends
 /// the first batch there.
+///
+/// It fails with `ConcurrentTransactions` while the previous transaction is still ending.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JoinTransactionRequest {
     pub transactional_id: String,
@@ -211,11 +255,14 @@ pub struct JoinTransactionRequest {
 pub struct JoinTransactionResponse {}
 
 /// Tells the leader of partitions how a transaction has ended. From the coordinator.
+///
+/// It can be repeated. A client with the ACL `alter cluster` may also send it, to end a transaction
+/// that no coordinator knows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteMarkersRequest {
     /// In the epoch after the transaction's.
     pub producer: ProducerIdentity,
-    /// Leader epoch of the coordinator's partition.
+    /// Leader epoch of the coordinator's partition. It is rejected if a higher one has been seen.
     pub coordinator_epoch: i32,
     pub commit: bool,
     pub partitions: Vec<TopicPartition>,
@@ -266,8 +313,8 @@ pub struct StablePart {
     pub aborted: Vec<AbortedRecords>,
 }
 
-/// Records that the reader skips: the producer's transactional ones from `first_offset` to
-/// `last_offset`, both included.
+/// Records that the reader skips: the producer's transactional batches whose base offset is from
+/// `first_offset` to `last_offset`, both included.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AbortedRecords {
     pub producer_id: i64,

@@ -1,22 +1,23 @@
-//! Checks `docs/protocol.md` and `docs/node-protocol.md`, so that one can write a client from them:
-//! every hex block against the encoder and the decoder, every table against the code.
+//! Checks `docs/protocol.md`, so that one can write a client from it: every hex block against the
+//! encoder and the decoder, and every table against the code. [`outline`] covers the generated tables.
 
 mod access;
 mod audit;
 mod cluster;
 mod example;
 mod groups;
+mod outline;
 mod queues;
 mod samples;
 mod transactions;
 
-use std::{collections::BTreeMap, fmt::Debug, fs, path::Path};
+use std::{collections::BTreeMap, fs, path::Path};
 
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tidemark_protocol::{
-    Compression, ErrorCode, Failure,
-    api::{Api, Request},
+    Compression, Failure,
+    api::Request,
     batch::batches,
     frame::{Frame, FrameDecoder, FrameKind, Preface, encode_head},
     limits, messagepack,
@@ -24,13 +25,13 @@ use tidemark_protocol::{
     partitioner::{murmur2, partition_for_key},
 };
 
-/// What clients are written from, and behind it what nodes send each other.
+/// The page that clients are written from, followed by its test vectors.
 fn document() -> String {
-    [page("protocol.md"), page("node-protocol.md")].concat()
+    ["../docs/protocol.md", "tests/protocol/document/frames.md"].map(page).concat()
 }
 
 fn page(name: &str) -> String {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
@@ -147,110 +148,24 @@ fn the_batch_in_the_example_holds_the_record_it_says() {
 }
 
 #[test]
-fn the_tables_of_apis_and_kinds_are_complete() {
-    let (for_clients, between_nodes) = (page("protocol.md"), page("node-protocol.md"));
-    let head = "| number | name | request | response |";
-    let apis = [table(&for_clients, head), table(&between_nodes, head)].concat();
-    let known: Vec<_> = Api::ALL.iter().map(|api| (api.number(), api.name())).collect();
-    assert_eq!(apis.len(), known.len());
-    let answered: Vec<_> = samples::all().into_iter().map(|sample| sample.structure).collect();
-    for (row, (number, name)) in apis.iter().zip(known) {
-        let structure = row[1].split('_').map(capitalized).collect::<String>();
-        assert_eq!(row[0], number.to_string(), "{row:?}");
-        assert_eq!(row[1], name, "{row:?}");
-        let link = format!("[`{structure}Request`](#{}request)", structure.to_lowercase());
-        assert_eq!(row[2], link, "{row:?}");
-        let response = format!("{}Response", structure.replace("RegistryStore", "Registry"));
-        let response = if answered.contains(&response) { &response } else { "none" };
-        assert_eq!(row[3], response, "{row:?}");
-    }
-    let first = |apis: &str| table(apis, head)[0][0].parse::<u16>().unwrap();
-    assert!(for_clients.contains(&format!("Numbers from {} on are", first(&between_nodes))));
-    let kinds = table(&for_clients, "| kind | name | from |");
+fn the_table_of_kinds_is_complete() {
+    let document = document();
+    let kinds = table(&document, "| kind | name | from |");
     assert_eq!(kinds.len(), FrameKind::ALL.len());
     for (row, kind) in kinds.iter().zip(FrameKind::ALL) {
         assert_eq!(row[..2], [kind.number().to_string(), format!("{kind:?}").to_lowercase()]);
     }
 }
 
-fn capitalized(word: &str) -> String {
-    word[..1].to_uppercase() + &word[1..]
-}
-
 #[test]
-fn the_table_of_errors_is_complete() {
+fn the_table_of_codecs_is_complete() {
     let document = document();
-    let rows = table(&document, "| code | name | retriable |");
-    assert_eq!(rows.len(), ErrorCode::ALL.len());
-    for (row, code) in rows.iter().zip(ErrorCode::ALL) {
-        let retriable = if code.is_retriable() { "yes" } else { "no" };
-        assert_eq!(row[..3], [&code.code().to_string(), code.name(), retriable]);
-    }
-}
-
-#[test]
-fn the_tables_of_enumerations_are_complete() {
-    fn check<T: TryFrom<u8> + Debug>(document: &str, name: &str) {
-        let rows = table(document, &format!("\n| `{name}` | "));
-        let known =
-            (0..=u8::MAX).filter_map(|code| T::try_from(code).ok().map(|known| (code, known)));
-        let known: Vec<_> = known
-            .map(|(code, known)| [code.to_string(), format!("{known:?}").to_lowercase()])
-            .collect();
-        let written: Vec<_> =
-            rows.iter().map(|row| [row[0].to_owned(), row[1].replace(' ', "")]).collect();
-        assert_eq!(written, known, "{name}");
-    }
-    let document = document();
-    check::<Acks>(&document, "Acks");
-    check::<Durability>(&document, "Durability");
-    check::<OffsetQuery>(&document, "OffsetQuery");
-    check::<CoordinatorKind>(&document, "CoordinatorKind");
-    check::<GroupState>(&document, "GroupState");
-    check::<MemberState>(&document, "MemberState");
-    check::<RemovalReason>(&document, "RemovalReason");
-    check::<BrokerChange>(&document, "BrokerChange");
-    check::<PlanGoal>(&document, "PlanGoal");
-    check::<Election>(&document, "Election");
-    check::<WantedState>(&document, "WantedState");
-    check::<TransactionStatus>(&document, "TransactionStatus");
-    check::<Isolation>(&document, "Isolation");
-    check::<Mechanism>(&document, "Mechanism");
-    check::<ResourceKind>(&document, "ResourceKind");
-    check::<Pattern>(&document, "Pattern");
-    check::<Operation>(&document, "Operation");
-    check::<Permission>(&document, "Permission");
-    check::<QueueOutcome>(&document, "QueueOutcome");
-    check::<RecordState>(&document, "RecordState");
-    check::<RecordChange>(&document, "RecordChange");
-    check::<StoredState>(&document, "StoredState");
     let codecs = table(&document, "| number | codec |");
     let written: Vec<_> = codecs.iter().map(|row| [row[0].to_owned(), row[1].to_owned()]).collect();
     assert_eq!(
         written,
         Compression::ALL.map(|codec| [codec.code().to_string(), codec.to_string()])
     );
-}
-
-#[test]
-fn the_cases_of_a_refusal_are_those_of_the_table() {
-    let document = document();
-    let rows = table(&document, "| `ReplicaRefusal` | fields |");
-    assert_eq!(rows.len(), cluster::refusals().len());
-    for (row, refusal) in rows.iter().zip(cluster::refusals()) {
-        // As `{:?}` has it: `Case { field: value, other: value }`.
-        let text = format!("{refusal:?}");
-        let (case, fields) = text.split_once(" { ").unwrap();
-        let names: Vec<_> = fields.split(", ").map(|field| field.split(':').next()).collect();
-        let written: Vec<_> =
-            row[1].split(", ").map(|field| field.trim_matches('`').split('`').next()).collect();
-        assert_eq!((row[0], &written), (case, &names));
-        let wire = samples::encoded(&refusal);
-        // A map with one entry, a fixstr, an array.
-        assert_eq!((wire[0], usize::from(wire[1] & 0x1f)), (0x81, case.len()));
-        assert_eq!(&wire[2..2 + case.len()], case.as_bytes());
-        assert_eq!(usize::from(wire[2 + case.len()] & 0x0f), names.len());
-    }
 }
 
 #[test]
@@ -301,33 +216,6 @@ fn the_limits_are_those_of_the_code() {
         limits::TOPIC_NAME_BYTES_MAX,
     ];
     assert_eq!(written.collect::<Vec<_>>(), limits);
-}
-
-#[test]
-fn every_structure_is_there_with_its_fields_in_order() {
-    let document = document();
-    let mut written = BTreeMap::new();
-    for part in document.split("\n#### `").skip(1) {
-        let (structure, rest) = part.split_once('`').unwrap();
-        let section = rest.split("\n##").next().unwrap();
-        let fields: Vec<_> = match section.find("| # | field |") {
-            Some(start) => rows(&section[start..])
-                .iter()
-                .enumerate()
-                .map(|(index, row)| {
-                    assert_eq!(row[0], index.to_string(), "{structure}");
-                    row[1].to_owned()
-                })
-                .collect(),
-            None => Vec::new(),
-        };
-        written.insert(structure.to_owned(), fields);
-    }
-    for sample in samples::all() {
-        let fields = written.remove(&sample.structure);
-        assert_eq!(fields.as_ref(), Some(&sample.fields), "{}", sample.structure);
-    }
-    assert!(written.is_empty(), "there is no {:?}", written.keys());
 }
 
 #[test]

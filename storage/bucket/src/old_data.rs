@@ -1,4 +1,64 @@
-//! Interprets the documents of 0.3.0 to 0.5.0. `docs/data-directory.md` lists how they differ from today's.
+//! Interprets the documents of 0.3.0 to 0.5.0.
+//!
+//! Release 0.3.0 writes none of the following objects and fields. It ignores them when it reads, and
+//! leaves the fields out of the documents that it writes next.
+//!
+//! - `consistent-cuts/NUMBER.json`: a consistent cut, with each partition's `start`, `end`, `manifest`
+//!   and the `open` transactions, and the `committing` producers. Release 0.4.0 ignores it too. Without
+//!   it, a restore needs `--latest`.
+//! - In a consistent cut: `repeats`, the number of the first cut with the same state. Release 0.5.0
+//!   ignores it too. Without it, the cut counts as a new state.
+//! - In a consistent cut: `metadata`, with `lag_ms`, the `topics` and topic defaults as in a catalog,
+//!   and the `catalog_index` that the newest catalog has at least. The fixture is
+//!   `tests/data/cut-settings.json`. Release 0.5.0 ignores it too. Without it, a restore has the newest
+//!   settings.
+//! - `claims/NUMBER.json`: the names of the claims that were `added` and `released`. The fixture is
+//!   `tests/data/claims-1.json`. Releases up to 0.5.0 ignore it. Without it, only listings find the
+//!   claims.
+//! - `topics/TOPIC_ID/closed.json`: a consistent cut of one deleted topic, `__groups` and the registry.
+//!   The fixture is `tests/data/closed-1.json`. Releases up to 0.5.0 only purge it. Without it, its
+//!   restore reports a shortfall.
+//! - `restored/SOURCE/PART/RANDOM.json`: a receipt, which is a list of strings. Release 0.4.0 ignores
+//!   it too. Without it, a repeated restore brings back what was deleted since.
+//! - `producers/EPOCH-FLOOR`: one record batch, whose record is a version 1 snapshot of the producers
+//!   below a floor. The fixture is `tests/data/producers-1.batch`. Release 0.4.0 ignores it too, and
+//!   the sweeps of both delete it. Without it, a replica that loses its `summary` can store a late
+//!   retry twice.
+//! - In a catalog: `bucket_lag_ms`. Releases 0.4.0 and 0.5.0 call it `lag_ms`. Without it, a restore
+//!   takes the newest offsets, and warns.
+//! - In a catalog: `group_settings`, `are_acls_enforced`, and the encrypted `credentials`. Without
+//!   them, these are not restored.
+//! - In a catalog: `topic_defaults`, and `dynamic_topic_defaults` with the names of the dynamic ones.
+//!   Without them, these are not restored.
+//! - In a catalog's topic: `inherited`, which says which of its `settings` are defaults of the cluster.
+//!   Without it, all become the topic's own.
+//! - In a catalog's topic: `deleted_wall_ms`, its deletion by the active controller's clock. Releases
+//!   up to 0.5.0 drop it. Without it, `--at` goes by the store's clock.
+//! - In a manifest's entry: `marks`, when its records were committed. Without it, `--at` goes by the
+//!   producers' timestamps, and warns.
+//! - In a manifest's entry: `compacted_to`, the offset up to which compaction had read. Without it,
+//!   `--at` may lack keys that were overwritten later.
+//! - In a manifest's entry: `last_timestamp`, that of its last batch. Without it, the entry is compared
+//!   with the log only by its leader epoch.
+//! - In a manifest's entry: `is_transactional`, set if it has batches of transactions. Release 0.4.0
+//!   drops it too. Without it and without a cut, a restore downloads the last hour's objects to end
+//!   their transactions.
+//! - In a manifest's entry: `is_gap`, set if its records were deleted before they were copied. Without
+//!   it, its object reads as empty batches, and no shortfall is reported.
+//! - In a manifest: `complete_ms`, `history_ms`, and in its history `wall_ms` and `is_trim`. Without
+//!   them, history goes by the store's clock, and a restore without `--at` undoes no trim.
+//! - In a manifest: `verified_ms`, `verifying` and `damaged`. Without them, the verification starts
+//!   again.
+//! - In a manifest: `restored`, the offsets with which a restore created the partition. Without it, a
+//!   repeated restore compares only the end.
+//! - In a manifest: `forgotten`, the highest number of a superseded manifest that it has dropped.
+//!   Releases up to 0.5.0 drop it. Without it, only `history_ms` shows that a cut is too old.
+//!
+//! Releases 0.4.0 and 0.5.0 also write `cuts/NUMBER.json`: a time up to which the bucket had all
+//! partitions, the numbers of the newest manifests, and trims that these lack. It counts only while the
+//! catalog has `lag_ms`, and its time only for a restore without a consistent cut. The fixture is
+//! `tests/data/cut-indexes.json`. The earlier settings and the interruptions in their catalogs are
+//! ignored, and the next catalog drops them.
 
 use std::collections::BTreeMap;
 

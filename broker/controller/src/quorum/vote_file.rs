@@ -15,6 +15,9 @@
 //!
 //! Nor can a file confirm that it is current: a lost write leaves its earlier, valid content. So each
 //! vote is also fsynced to `vote.copy` before a message depends on it, and the newer of the two counts.
+//!
+//! A copy of the state begins with `"TDMV" | u16 version`, and `vote.copy` is one such page. The end mark
+//! is `"TDME" | u64 index | u32 CRC-32`, at byte 64 of its page. Numbers are big-endian.
 
 use std::path::{Path, PathBuf};
 

@@ -2,7 +2,7 @@
 
 use tidemark_protocol::messages::*;
 
-use super::samples::{Sample, api, failure, part};
+use super::samples::{Sample, api, failure, part, required_fields};
 
 pub(crate) fn all(all: &mut Vec<Sample>) {
     let rule = Rule {
@@ -25,7 +25,8 @@ pub(crate) fn all(all: &mut Vec<Sample>) {
     // Its `Debug` leaves the keys out.
     let fields = ["mechanism", "iterations", "salt", "stored_key", "server_key"];
     let fields = fields.map(str::to_owned).to_vec();
-    all.push(Sample { structure: "Verifier".to_owned(), fields, header: None });
+    let required = required_fields(&verifier);
+    all.push(Sample { structure: "Verifier".to_owned(), fields, required, header: None });
     let entity =
         QuotaEntity { user: Some("shop".to_owned()), client_id: Some(String::new()), ip: None };
     part(all, &entity);

@@ -2,12 +2,15 @@
 
 use std::{collections::BTreeMap, fmt::Debug};
 
-use serde::Serialize;
+use serde::{
+    Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 use tidemark_protocol::{
     ErrorCode, Failure, TopicId, TopicPartition,
     api::{Api, Request},
     frame::FrameKind,
-    messagepack,
+    limits, messagepack,
     messages::*,
 };
 
@@ -17,6 +20,8 @@ use super::{access, audit, cluster, groups, queues, transactions};
 pub(crate) struct Sample {
     pub(crate) structure: String,
     pub(crate) fields: Vec<String>,
+    /// The decoder accepts the structure with only this many of its first fields.
+    pub(crate) required: u8,
     pub(crate) header: Option<(u16, FrameKind, Vec<u8>)>,
 }
 
@@ -50,7 +55,24 @@ pub(crate) fn all() -> Vec<Sample> {
     all
 }
 
-pub(crate) fn part<T: Debug>(all: &mut Vec<Sample>, value: &T) {
+/// Encodes the structure with more and more of its fields, until the decoder accepts it.
+pub(crate) fn required_fields<T: Serialize + DeserializeOwned>(value: &T) -> u8 {
+    const ARRAY_16: u8 = 0xdc;
+    let whole = encoded(value);
+    let fields = if whole[0] == ARRAY_16 { &whole[3..] } else { &whole[1..] };
+    let mut rest = fields;
+    let mut count = 0;
+    loop {
+        let shortened = [&[ARRAY_16, 0, count], &fields[..fields.len() - rest.len()]].concat();
+        if messagepack::decode::<T>(&shortened, limits::REQUEST_PARTITIONS_MAX).is_ok() {
+            return count;
+        }
+        rmp_serde::from_read::<_, IgnoredAny>(&mut rest).unwrap();
+        count += 1;
+    }
+}
+
+pub(crate) fn part<T: Debug + Serialize + DeserializeOwned>(all: &mut Vec<Sample>, value: &T) {
     let text = format!("{value:#?}");
     let structure = text.split(' ').next().unwrap_or_default().to_owned();
     // Fields of the structure itself are indented once.
@@ -61,10 +83,10 @@ pub(crate) fn part<T: Debug>(all: &mut Vec<Sample>, value: &T) {
         .filter_map(|line| line.split_once(':'))
         .map(|(field, _)| field.to_owned())
         .collect();
-    all.push(Sample { structure, fields, header: None });
+    all.push(Sample { structure, fields, required: required_fields(value), header: None });
 }
 
-pub(crate) fn header<T: Debug + Serialize>(
+pub(crate) fn header<T: Debug + Serialize + DeserializeOwned>(
     all: &mut Vec<Sample>,
     api: Api,
     kind: FrameKind,
@@ -86,8 +108,8 @@ where
 fn exchange(
     all: &mut Vec<Sample>,
     api: u16,
-    request: &(impl Debug + Serialize),
-    response: impl Debug + Serialize,
+    request: &(impl Debug + Serialize + DeserializeOwned),
+    response: impl Debug + Serialize + DeserializeOwned,
 ) {
     part(all, request);
     all.last_mut().unwrap().header = Some((api, FrameKind::Request, encoded(request)));
