@@ -1,4 +1,4 @@
-//! B16, B23 and B30 for each consistent cut, when it is stored and at the end, and the choice to restore one.
+//! B16, B23 and B31 for each consistent cut, when it is stored and at the end, and the choice to restore one.
 
 use std::sync::Arc;
 
@@ -26,7 +26,7 @@ impl Backup {
             .collect()
     }
 
-    /// B16, B30: a restore of the cut has these partitions as they were, or reports that their history has expired.
+    /// B16, B31: a restore of the cut has these partitions as they were, or reports that their history has expired.
     fn check_cut(
         &self,
         model: &Model,
@@ -40,7 +40,7 @@ impl Backup {
                 continue;
             }
             let offsets = plan.state.start..plan.state.end;
-            require(offsets == (position.start..position.end), "B30", || {
+            require(offsets == (position.start..position.end), "B31", || {
                 format!("{id} is restored as {offsets:?}, but its cut has {position:?}")
             })?;
             // The archives have the later outcomes of open transactions, so those are checked by the restore.
