@@ -28,7 +28,7 @@ PACKAGE_BYTES_MAX = 30_000_000
 PYTHON_PACKAGES = """pytest==9.2.0 pytest-xdist==3.9.0 confluent-kafka[avro,schemaregistry]==2.16.2 kafka-python==3.0.13
     mypy==2.5.0 uv==0.14.1""".split()
 NODE_PACKAGES = """jest@30.5.2 vitest@5.1.2 kafkajs@2.2.4 @kafkajs/confluent-schema-registry@4.1.0 typescript@7.1.2
-    @types/node@20.19.43""".split()
+    @types/node@26.6.13""".split()
 PIP_INSTALL = ["-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
 PYTEST = ["pytest", "-q", "--strict-markers", "--basetemp", "../pytest"]
 JEST = ["jest", "--cacheDirectory", "../jest"]

@@ -6,10 +6,12 @@ import org.junit.jupiter.api.Test;
 import org.springframework.beans.factory.annotation.Autowired;
 import org.springframework.boot.test.context.SpringBootTest;
 import org.springframework.kafka.core.KafkaTemplate;
+import org.springframework.test.context.ActiveProfiles;
 import tidemark.test.EmbeddedTidemark;
 import tidemark.test.TidemarkCluster;
 
 @SpringBootTest
+@ActiveProfiles("test") // Overrides SPRING_PROFILES_ACTIVE, because this cluster has no TLS.
 @EmbeddedTidemark(count = 3, topics = "orders", partitions = 1)
 class OrdersTest {
     @Test
