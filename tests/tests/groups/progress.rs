@@ -3,6 +3,7 @@
 use std::{
     fs,
     io::Read as _,
+    net::{TcpListener, TcpStream},
     os::{fd::OwnedFd, unix::net::UnixStream},
     path::Path,
     process::Child,
@@ -100,6 +101,7 @@ fn records_in_the_buffer_of_a_socket_are_delivered_again() -> Result<()> {
             let failed = child.wait_with_output()?;
             let said = String::from_utf8(failed.stderr)?;
             ensure!(failed.status.code() == Some(1) && said.contains("closed"), "{mode}: {said}");
+            ensure!(said.contains("close it only after the end of the output"), "{mode}: {said}");
 
             let (child, mut reader) = consume_into_socket(&cli, &arguments)?;
             let mut rest = String::new();
@@ -107,6 +109,30 @@ fn records_in_the_buffer_of_a_socket_are_delivered_again() -> Result<()> {
             ensure!(child.wait_with_output()?.status.success(), "{mode}");
             assert_eq!(rest, numbers(3, 500), "{mode}");
             assert_eq!(cli.done(&["consume", "jobs", mode, group, "-e"]).text(), "");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_socket_that_hides_what_its_reader_has_taken_is_refused() -> Result<()> {
+    cluster::with(config(1), |cluster| {
+        let cli = cluster.cli();
+        fill(&cli, "jobs", "0\n");
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let socket =
+            || Ok::<_, std::io::Error>(OwnedFd::from(TcpStream::connect(listener.local_addr()?)?));
+        for (mode, group) in [("--group", "members"), ("--queue", "workers")] {
+            let arguments = ["consume", "jobs", mode, group, "-e"];
+            let refused = cli.command(&arguments).stdout(socket()?).output()?;
+            let said = String::from_utf8(refused.stderr)?;
+            ensure!(refused.status.code() == Some(1), "{mode}: {said}");
+            ensure!(said.contains("a file or a pipe"), "{mode}: {said}");
+            assert_eq!(cli.done(&arguments).text(), "0\n");
+        }
+        for rest in [&[][..], &["--queue", "commands", "--exec", "cat"]] {
+            let mut command = cli.command(&[&["consume", "jobs", "-e"], rest].concat());
+            ensure!(command.stdout(socket()?).output()?.status.success(), "{rest:?}");
         }
         Ok(())
     })

@@ -86,8 +86,9 @@ Examples:
 /// could not read, and exits with 7.
 ///
 /// With --group or --queue, a record counts as done once it has left standard output. A pipe or a
-/// Unix socket gets one record at a time, and closing it is an error. Records that were deleted before
-/// the group read them are named, and the exit code is 7.
+/// Unix socket gets one record at a time, and closing it is an error. A network socket, and any socket
+/// on macOS, is refused. Records that were deleted before the group read them are named, and the exit
+/// code is 7.
 ///
 /// On a terminal, with -o csv or with --decode, keys and values that name a schema in the registry are printed and
 /// searched as JSON.

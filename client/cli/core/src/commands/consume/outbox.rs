@@ -47,7 +47,7 @@ pub(super) struct Outbox<T> {
 impl<T> Outbox<T> {
     /// It prints at most `limit` records.
     pub(super) fn new(printer: Printer, limit: Option<u64>) -> Result<Self, CliError> {
-        let channel = Channel::of_stdout().map_err(|error| reader::unwatchable(&error))?;
+        let channel = Channel::of_stdout()?;
         Ok(Self { printer, limit, channel, waiting: VecDeque::new(), printed: Vec::new() })
     }
 

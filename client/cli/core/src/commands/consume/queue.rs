@@ -14,12 +14,15 @@ use std::{
 
 use clap::Args;
 use futures_util::future::join_all;
-use tidemark_client::{Admin, Client, DeletedJobs, Queue, QueueConfig, QueueOutcome, QueueRecord};
+use tidemark_client::{
+    Admin, Client, DeletedJobs, Queue, QueueConfig, QueueOutcome, QueueReceipt, QueueRecord,
+};
 use tidemark_protocol::{TopicId, messages::RecordCounts};
 
 use super::{
     ConsumeArgs, POLL_WAIT, Pace, check_stdout,
     outages::Outages,
+    outbox::Outbox,
     print::{Printer, unwritable},
 };
 use crate::{
@@ -53,6 +56,12 @@ pub(super) struct QueueArgs {
     lock: Option<Duration>,
 }
 
+/// What gets the records.
+enum Handler<'a> {
+    Command(exec::Command<'a>),
+    Output(Box<Outbox<QueueReceipt>>),
+}
+
 /// What the jobs of one worker share.
 struct Worker<'a> {
     args: &'a ConsumeArgs,
@@ -82,11 +91,17 @@ pub(super) async fn run(
     // In place of a closed standard output, a job's command would inherit one that discards everything.
     check_stdout().map_err(|error| unwritable(&error))?;
     let command = args.queue.exec.as_deref().map(|line| exec::Command::new(session, args, line));
-    let command = command.transpose()?;
+    let handler = match command.transpose()? {
+        Some(command) => Handler::Command(command),
+        None => Handler::Output(Box::new(Outbox::new(printer, None)?)),
+    };
     let worker = Worker::new(session, client, args, group, range).await?;
     let (member, mut stop) = (worker.queue.join().await?, Stop::new()?);
     let mut work = Box::pin(async {
-        let Some(command) = &command else { return worker.print(printer).await };
+        let command = match handler {
+            Handler::Command(command) => command,
+            Handler::Output(outbox) => return worker.print(*outbox).await,
+        };
         let job = async |_| command.serve(&worker).await.inspect_err(|_| worker.stop());
         join_all((0..args.queue.jobs).map(job)).await.into_iter().collect()
     });

@@ -43,14 +43,18 @@ pub(super) enum Channel {
 }
 
 impl Channel {
-    /// `None`: nothing can be known of a record beyond the success of its write.
-    pub(super) fn of_stdout() -> io::Result<Option<Self>> {
-        let stdout = io::stdout();
-        Ok(match FileType::from_raw_mode(fstat(&stdout)?.st_mode) {
-            FileType::Fifo => Some(Self::Pipe),
-            FileType::Socket => platform::Socket::watch(stdout.as_fd())?.map(Self::Socket),
-            _ => None,
-        })
+    /// `None`: a file or a terminal, which has a record once it is written. Refuses a socket that hides what
+    /// its reader has taken, because a reader that failed would lose the records in its buffers.
+    pub(super) fn of_stdout() -> Result<Option<Self>, CliError> {
+        match stdout_type().map_err(|error| unwatchable(&error))? {
+            FileType::Fifo => Ok(Some(Self::Pipe)),
+            FileType::Socket => match platform::Socket::watch(io::stdout().as_fd()) {
+                Ok(Some(socket)) => Ok(Some(Self::Socket(socket))),
+                Ok(None) => Err(opaque_socket_error()),
+                Err(error) => Err(unwatchable(&error)),
+            },
+            _ => Ok(None),
+        }
     }
 
     /// Blocks until the channel is empty or closed, at most for `timeout`.
@@ -61,6 +65,10 @@ impl Channel {
             Self::Socket(socket) => socket.wait_until_taken(deadline),
         }
     }
+}
+
+fn stdout_type() -> io::Result<FileType> {
+    Ok(FileType::from_raw_mode(fstat(io::stdout())?.st_mode))
 }
 
 fn wait_for_pipe(deadline: Instant) -> io::Result<Written> {
@@ -132,8 +140,25 @@ pub(super) fn unwatchable(error: &io::Error) -> CliError {
     CliError::error(format!("cannot watch the reader of standard output: {error}"))
 }
 
+fn opaque_socket_error() -> CliError {
+    CliError::error(
+        "standard output is a socket that does not tell which records its reader has taken, so the \
+         group could lose records; nothing was consumed",
+    )
+    .with_hint("write to a file or a pipe, use --exec with --queue, or use a client library")
+}
+
 /// The error of a command that keeps a group's progress, when its reader has gone.
 pub(super) fn closed_error() -> CliError {
+    if matches!(stdout_type(), Ok(FileType::Socket)) {
+        return CliError::error(
+            "the socket on standard output was closed; the group keeps the records that are not known \
+             to be read, so one that was read just before the close may be delivered again",
+        )
+        .with_hint(
+            "take a fixed number of records with -n, and close it only after the end of the output",
+        );
+    }
     CliError::error(
         "the pipe on standard output was closed; the group keeps the records that were not read from it",
     )

@@ -10,7 +10,6 @@ use tidemark_client::{QueueOutcome, QueueReceipt, RequestError};
 use super::{
     super::{
         outbox::{Delivery, Outbox},
-        print::Printer,
         reader,
     },
     Worker,
@@ -24,8 +23,7 @@ use crate::{
 const RECEIVED_MAX: u32 = 1_000;
 
 impl Worker<'_> {
-    pub(super) async fn print(&self, printer: Printer) -> Result<(), CliError> {
-        let mut outbox = Outbox::new(printer, None)?;
+    pub(super) async fn print(&self, mut outbox: Outbox<QueueReceipt>) -> Result<(), CliError> {
         let mut reader_closed = pin!(reader::closed());
         let mut count = RECEIVED_MAX;
         loop {
