@@ -497,22 +497,23 @@ impl Admin {
 
     /// Asks every broker that is not fenced, concurrently.
     async fn ask_all<R: Request>(&self, request: &R) -> Result<Answers<R>, AdminError> {
-        Ok(self.ask_all_with_topics(Vec::new(), request).await?.1)
+        let call = &self.begin_call();
+        let ask = |broker| async move { call.read(&Target::Broker(broker), request).await };
+        Ok(call.ask_all_with_topics(Vec::new(), ask).await?.1)
     }
 
-    /// Like [`Admin::ask_all`], and returns the metadata of these topics. It is fetched first,
-    /// because a silent broker uses up the rest of the time.
-    async fn ask_all_with_topics<R: Request>(
+    /// Runs `ask` for every broker that is not fenced, and returns the metadata of these topics. It is
+    /// fetched first, because a silent broker uses up the rest of the call's time.
+    async fn ask_all_with_topics<F: Future>(
         &self,
         topics: Vec<String>,
-        request: &R,
-    ) -> Result<(Vec<TopicMetadata>, Answers<R>), AdminError> {
-        let call = &self.begin_call();
-        let metadata = call.read_with_hidden(&Target::Any, Some(topics)).await?;
+        ask: impl Fn(BrokerId) -> F,
+    ) -> Result<(Vec<TopicMetadata>, Vec<(BrokerId, F::Output)>), AdminError> {
+        let metadata = self.read_with_hidden(&Target::Any, Some(topics)).await?;
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
-        let asked = serving.map(async |id| (id, call.read(&Target::Broker(id), request).await));
-        let answers = join_all(asked).await;
-        Ok((metadata.topics, answers))
+        let serving: Vec<_> = serving.collect();
+        let answers = join_all(serving.iter().copied().map(ask)).await;
+        Ok((metadata.topics, serving.into_iter().zip(answers).collect()))
     }
 
     /// Lists again while coordinators are loading, as they are after a start, for two seconds at

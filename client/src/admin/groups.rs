@@ -59,8 +59,9 @@ impl Admin {
     async fn groups_listed_now(self) -> Result<(GroupList, ListedBy), AdminError> {
         let mut listed_by = ListedBy::new();
         let (mut list, mut answered) = (GroupList::default(), BTreeSet::new());
-        let (topics, answers) =
-            self.ask_all_with_topics(vec![TOPIC.to_owned()], &ListGroupsRequest {}).await?;
+        let call = &self;
+        let ask = |id| async move { call.read(&Target::Broker(id), &ListGroupsRequest {}).await };
+        let (topics, answers) = self.ask_all_with_topics(vec![TOPIC.to_owned()], ask).await?;
         for (broker, answer) in answers {
             match answer {
                 Ok(mut answer) => {

@@ -7,14 +7,14 @@ use tidemark_protocol::{
     messages::{
         AbortTransactionRequest, AbortTransactionResponse, CoordinatorKind,
         DescribeTransactionRequest, DescribeTransactionResponse, ListOpenTransactionsRequest,
-        ListTransactionsRequest, ListedTransaction, OpenTransaction, UnavailableTransactions,
-        WriteMarkersRequest,
+        ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, OpenTransaction,
+        UnavailableTransactions, WriteMarkersRequest,
     },
 };
 
 use super::{Admin, without_coordinator};
 use crate::{
-    cluster::Retry,
+    cluster::{Retry, Target},
     coordinator::Coordinator,
     error::AdminError,
     partitions::{LeaderRequests, LedPartition},
@@ -59,8 +59,8 @@ impl Admin {
 
     async fn transactions_listed_now(self) -> Result<TransactionList, AdminError> {
         let (mut list, mut answered) = (TransactionList::default(), BTreeSet::new());
-        let (topics, answers) =
-            self.ask_all_with_topics(vec![TOPIC.to_owned()], &ListTransactionsRequest {}).await?;
+        let ask = |broker| self.transactions_of(broker);
+        let (topics, answers) = self.ask_all_with_topics(vec![TOPIC.to_owned()], ask).await?;
         for (broker, answer) in answers {
             match answer {
                 Ok(mut answer) => {
@@ -80,6 +80,26 @@ impl Admin {
         // An id whose coordinator changed meanwhile may be listed twice.
         list.transactions.dedup_by(|a, b| a.transactional_id == b.transactional_id);
         Ok(list)
+    }
+
+    /// Joins the pages of one broker. A coordinator's ids are all listed only if every page says so.
+    async fn transactions_of(
+        &self,
+        broker: BrokerId,
+    ) -> Result<ListTransactionsResponse, AdminError> {
+        let target = Target::Broker(broker);
+        let page_at = |from| ListTransactionsRequest { from: Some(from) };
+        let mut whole = self.read(&target, &page_at(String::new())).await?;
+        while let Some(from) = whole.next.take() {
+            let page = self.read(&target, &page_at(from)).await?;
+            whole.transactions.extend(page.transactions);
+            whole.partitions.retain(|partition| page.partitions.contains(partition));
+            whole.unavailable.extend(page.unavailable);
+            whole.next = page.next;
+        }
+        whole.unavailable.sort_by_key(|one| one.partition);
+        whole.unavailable.dedup_by_key(|one| one.partition);
+        Ok(whole)
     }
 
     /// Lists the transactions that are open in partitions, including hanging ones, which no

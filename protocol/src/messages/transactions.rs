@@ -146,8 +146,12 @@ wire_enum!(TransactionStatus {
 });
 
 /// Lists the transactional ids that the broker coordinates. Ask every broker for a complete list.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ListTransactionsRequest {}
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ListTransactionsRequest {
+    /// Asks for one page, which begins at this transactional id. Without it, all ids must fit in one response.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ListTransactionsResponse {
@@ -160,6 +164,9 @@ pub struct ListTransactionsResponse {
     /// broker reports has no coordinator at present.
     #[serde(default)]
     pub partitions: Vec<PartitionIndex>,
+    /// The `from` of the next page, unless this is the last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<String>,
 }
 
 /// A coordinator that cannot list its transactional ids.

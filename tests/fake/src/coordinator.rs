@@ -47,6 +47,25 @@ const HEARTBEAT_INTERVAL_MS: u32 = 10;
 const SESSION_TIMEOUT_MS: u32 = 30_000;
 
 impl CoordinatorState {
+    fn list_transactions(
+        &self,
+        partition: TopicPartition,
+        refused: Option<ErrorCode>,
+    ) -> ListTransactionsResponse {
+        let list = |(id, producer): (&String, &ProducerIdentity)| ListedTransaction {
+            transactional_id: id.clone(),
+            producer: *producer,
+            status: TransactionStatus::Empty,
+        };
+        let failure = refused.map(|code| Failure::new(code, "injected"));
+        let unavailable = failure.map(|failure| UnavailableTransactions { partition, failure });
+        ListTransactionsResponse {
+            transactions: self.transactional_ids.iter().map(list).collect(),
+            unavailable: unavailable.into_iter().collect(),
+            ..ListTransactionsResponse::default()
+        }
+    }
+
     fn heartbeat(&mut self, request: &GroupHeartbeatRequest) -> Option<GroupHeartbeatResponse> {
         let assignment = self.assigned.clone()?;
         self.owned = request.owned.clone().unwrap_or_default();
@@ -167,20 +186,7 @@ impl BrokerState {
                 head(frame, &Ok(EndTransactionResponse { producer }))
             }
             Api::ListTransactions => {
-                let coordinator = locked(&self.coordinator);
-                let list = |(id, producer): (&String, &ProducerIdentity)| ListedTransaction {
-                    transactional_id: id.clone(),
-                    producer: *producer,
-                    status: TransactionStatus::Empty,
-                };
-                let transactions = coordinator.transactional_ids.iter().map(list).collect();
-                let failure = refused.map(|code| Failure::new(code, "injected"));
-                let unavailable =
-                    failure.map(|failure| UnavailableTransactions { partition, failure });
-                let unavailable = unavailable.into_iter().collect();
-                let partitions = Vec::new();
-                let list = ListTransactionsResponse { transactions, unavailable, partitions };
-                head(frame, &Ok(list))
+                head(frame, &Ok(locked(&self.coordinator).list_transactions(partition, refused)))
             }
             _ => head::<()>(frame, &Err(unsupported())),
         }

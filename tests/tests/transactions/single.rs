@@ -10,7 +10,15 @@ use tidemark_client::{
     Client, ConsumerConfig, ErrorCode, GroupConfig, Isolation, NewTopic, OffsetSpec, Position,
     ProducerConfig, ProducerRecord, TransactionError, TransactionalConfig, TransactionalProducer,
 };
-use tidemark_tests::cluster::{self, ClusterConfig, TIMEOUT};
+use tidemark_protocol::{
+    api::Api,
+    messages::{InitProducerIdRequest, TransactionalProducer as Registration},
+};
+use tidemark_tests::{
+    cluster::{self, ClusterConfig, TIMEOUT},
+    raw::Raw,
+    wait::eventually,
+};
 
 use super::rig::{read_all, runtime};
 
@@ -288,5 +296,37 @@ fn a_transaction_whose_offsets_were_refused_cannot_commit() -> Result<()> {
             member.close().await?;
             Ok(())
         })
+    })
+}
+
+#[test]
+fn ids_that_exceed_one_response_are_all_listed() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let ids: Vec<_> = (0..4_500).map(|number| format!("{number:0>950}")).collect();
+        let request = |id: &String| InitProducerIdRequest {
+            timeout_ms: 60_000,
+            transaction: Some(Registration {
+                transactional_id: id.clone(),
+                transaction_timeout_ms: 60_000,
+                expected: None,
+            }),
+        };
+        // The first producer creates the coordinators.
+        cluster.ask(async |_| {
+            let client = Client::connect(cluster.client_config()).await?;
+            client.transactional_producer(config(&ids[0])).await?.close().await;
+            Ok(())
+        })?;
+        let (cli, mut raw) = (cluster.cli(), Raw::open(cluster.broker(1)?)?);
+        eventually("all coordinators", || Ok(cli.run(&["txn", "list"]).is_done()))?;
+        for chunk in ids.chunks(50) {
+            let send = |id| raw.request(Api::InitProducerId.number(), &request(id), &[]);
+            for correlation in chunk.iter().map(send).collect::<Result<Vec<_>>>()? {
+                raw.response::<InitProducerIdRequest>(correlation)?.0?;
+            }
+        }
+        let listed = cli.done(&["txn", "list", "-o", "name"]);
+        ensure!(listed.text().lines().eq(&ids), "{} ids", listed.text().lines().count());
+        Ok(())
     })
 }

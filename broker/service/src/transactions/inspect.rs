@@ -14,7 +14,7 @@ use tidemark_node::coordinators::{
 use tidemark_partitions::{producers::ActiveProducer, shard::Command};
 use tidemark_protocol::{
     ErrorCode, Failure, PartitionIndex, TopicId, TopicPartition,
-    limits::REQUEST_PARTITIONS_MAX,
+    limits::{HEADER_BYTES_MAX, REQUEST_PARTITIONS_MAX},
     messages::{
         AbortTransactionRequest, AbortTransactionResponse, DescribeTransactionRequest,
         DescribeTransactionResponse, ListOpenTransactionsRequest, ListOpenTransactionsResponse,
@@ -30,6 +30,9 @@ use crate::{Guarded, audit, broker::Broker, timeout, transactional_id as named};
 
 /// Longest wait until the answer to a question is committed, in milliseconds.
 const QUESTION_TIMEOUT_MS: u32 = 10_000;
+/// The size of a page of transactional ids, and that of each entry besides its id.
+const PAGE_BYTES: usize = HEADER_BYTES_MAX / 2;
+const LISTING_BYTES: usize = 20;
 
 /// The transactional ids of the coordinators on one broker, as far as the caller may see them.
 #[derive(Debug, Default)]
@@ -44,15 +47,27 @@ pub struct Coordinated {
 /// Lists the transactions coordinated here. Empty on a broker that coordinates none.
 pub async fn list_transactions(
     broker: Guarded,
-    _request: ListTransactionsRequest,
+    request: ListTransactionsRequest,
 ) -> Result<ListTransactionsResponse, Failure> {
-    let Coordinated { partitions, transactions, unavailable } = coordinated(&broker).await?;
+    let Coordinated { partitions, mut transactions, unavailable } = coordinated(&broker).await?;
+    let next = request.from.and_then(|from| keep_page(&mut transactions, &from));
     let listed = transactions.into_iter().map(|one| ListedTransaction {
         transactional_id: one.id,
         producer: one.producer,
         status: status(one.state),
     });
-    Ok(ListTransactionsResponse { partitions, transactions: listed.collect(), unavailable })
+    Ok(ListTransactionsResponse { partitions, transactions: listed.collect(), unavailable, next })
+}
+
+/// Keeps the page of a sorted list that begins at `from`. Returns the first id of the next page.
+fn keep_page(transactions: &mut Vec<TransactionListing>, from: &str) -> Option<String> {
+    transactions.retain(|listing| listing.id.as_str() >= from);
+    let mut bytes = 0;
+    let end = transactions.iter().position(|listing| {
+        bytes += listing.id.len() + LISTING_BYTES;
+        bytes > PAGE_BYTES
+    })?;
+    transactions.drain(end..).next().map(|listing| listing.id)
 }
 
 pub async fn coordinated(broker: &Guarded) -> Result<Coordinated, Failure> {

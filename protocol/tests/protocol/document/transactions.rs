@@ -54,8 +54,9 @@ pub(crate) fn clients(all: &mut Vec<Sample>) {
         transactions: vec![listed],
         unavailable: vec![unavailable.clone()],
         partitions: vec![0, 5],
+        next: Some(ID.to_owned()),
     };
-    api(all, &ListTransactionsRequest {}, list);
+    api(all, &ListTransactionsRequest { from: Some(ID.to_owned()) }, list);
     let described = DescribeTransactionResponse {
         producer: PRODUCER,
         status: TransactionStatus::Ongoing,
