@@ -330,3 +330,25 @@ fn ids_that_exceed_one_response_are_all_listed() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_marker_at_the_start_of_a_log_does_not_hide_the_age_of_its_records() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        cluster.create_topic(NewTopic::new("pay").partitions(1))?;
+        runtime()?.block_on(async {
+            let client = Client::connect(cluster.client_config()).await?;
+            let mut producer = client.transactional_producer(config("till")).await?;
+            for value in ["first", "second"] {
+                producer.begin()?;
+                send(&mut producer, "pay", value).await?;
+                producer.commit().await?;
+            }
+            anyhow::Ok(())
+        })?;
+        let cli = cluster.cli();
+        cli.done(&["topic", "trim", "pay", "--before", "1", "--yes"]);
+        cli.run(&["topic", "alter", "pay", "--set", "retention_ms=1s"]).exits(4);
+        cli.done(&["topic", "alter", "pay", "--set", "retention_ms=1d"]);
+        Ok(())
+    })
+}

@@ -3,7 +3,11 @@
 use std::time::Duration;
 
 use tidemark_client::{Admin, OffsetSpec};
-use tidemark_protocol::messages::{ListedOffset, TopicMetadata};
+use tidemark_protocol::{
+    Offset, TimestampMs,
+    ids::NO_TIMESTAMP,
+    messages::{ListedOffset, TopicMetadata},
+};
 
 use super::Records;
 
@@ -17,8 +21,9 @@ pub(super) async fn records(admin: &Admin, topic: &TopicMetadata) -> Vec<Records
     let admin = admin.clone().with_timeout(TIMEOUT);
     let partitions: Vec<_> =
         (0..).zip(&topic.partitions).map(|(at, _)| (&topic.name, at)).collect();
-    let firsts: Vec<_> =
-        partitions.iter().map(|(name, at)| (*name, *at, OffsetSpec::Timestamp(0))).collect();
+    // The search skips transaction markers, but no record, not even one without a timestamp.
+    let any_record = OffsetSpec::Timestamp(TimestampMs::MIN);
+    let firsts: Vec<_> = partitions.iter().map(|(name, at)| (*name, *at, any_record)).collect();
     let (logs, firsts, backup) = tokio::join!(
         admin.describe_replicas(&partitions),
         admin.list_offsets(&firsts),
@@ -35,17 +40,21 @@ pub(super) async fn records(admin: &Admin, topic: &TopicMetadata) -> Vec<Records
         match logs.next().and_then(Result::ok) {
             None => found.push(Records::default()),
             Some(log) if log.log_start_offset >= log.log_end_offset => {}
+            Some(log)
+                if first.as_ref().is_some_and(|first| is_no_record(first, log.log_end_offset)) => {}
             Some(log) => found.push(Records {
-                // The search skips records without a timestamp.
-                age_ms: first
-                    .filter(|it| it.offset == log.log_start_offset)
-                    .and_then(|it| age_ms(&it, now_ms)),
+                age_ms: first.and_then(|first| age_ms(&first, now_ms)),
                 size_bytes: offloaded_bytes_max.map(|bytes| bytes + log.size_bytes),
                 is_in_sync: partition.isr.len() == partition.replicas.len(),
             }),
         }
     }
     found
+}
+
+/// Whether the search has reached the end of the log, which then has only transaction markers.
+fn is_no_record(found: &ListedOffset, log_end_offset: Offset) -> bool {
+    found.timestamp_ms == NO_TIMESTAMP && found.offset == log_end_offset
 }
 
 /// `None`: retention goes by the age of the record's file.
