@@ -64,6 +64,11 @@ pub fn is_internal_topic(name: &str) -> bool {
     )
 }
 
+/// Whether partitions of this name can be in a bucket.
+pub fn is_copyable(topic: &str) -> bool {
+    !is_internal_topic(topic) || [GROUPS_TOPIC, REGISTRY_TOPIC].contains(&topic)
+}
+
 /// Identity of a topic for its whole life: a topic deleted and created again under its name gets
 /// another.
 ///

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tidemark_controller::Image;
 use tidemark_node::bucket::{
-    BucketHandle, is_copied, millis, report::BackupReport, status::Status,
+    BucketHandle, is_copied, is_copyable, millis, report::BackupReport, status::Status,
 };
 use tidemark_protocol::{
     Failure, TopicId, TopicPartition,
@@ -26,10 +26,23 @@ pub(crate) async fn describe_bucket(
     broker
         .require(if request.copy_now { Operation::Alter } else { Operation::Describe }, CLUSTER)?;
     let mut response = describe(&broker, request);
-    if response.url.is_some() {
-        add_dedicated_controller(&broker, &broker.image(), request, &mut response).await;
+    let image = broker.image();
+    // Clients ask only unfenced brokers, so the first of them reports what concerns none of them.
+    let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
+    if response.url.is_some() && first == Some(broker.id) {
+        let uncopied = long_scan(image.topic_count(), || leaderless_uncopied(&image));
+        response.led_partitions = response.led_partitions.saturating_add(uncopied);
+        add_dedicated_controller(&broker, &image, request, &mut response).await;
     }
     Ok(response)
+}
+
+/// The partitions with `copy_to_bucket=false` that have no leader. They count as led, because a client takes
+/// every partition that no broker reports for unprotected.
+fn leaderless_uncopied(image: &Image) -> u32 {
+    let uncopied = image.topics().filter(|topic| is_copyable(&topic.name) && !is_copied(topic));
+    let partitions = uncopied.flat_map(|topic| topic.partitions.iter());
+    partitions.filter(|state| state.leader.is_none()).count().try_into().unwrap_or(u32::MAX)
 }
 
 /// A topic that the caller may not describe is like one that is not copied.
@@ -54,17 +67,15 @@ fn describe_topic(broker: &Guarded, topic_id: TopicId) -> DescribeBucketResponse
     response
 }
 
-/// Clients ask only unfenced brokers, so the first of them speaks for an active controller that is none.
+/// Speaks for an active controller that is no unfenced broker.
 async fn add_dedicated_controller(
     broker: &Guarded,
     image: &Image,
     request: DescribeBucketRequest,
     response: &mut DescribeBucketResponse,
 ) {
-    let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
     let is_unasked = |id: &_| image.broker(*id).is_none_or(|it| it.fenced);
-    let controller = broker.control.leader().filter(is_unasked);
-    let Some(id) = controller.filter(|_| first == Some(broker.id)) else { return };
+    let Some(id) = broker.control.leader().filter(is_unasked) else { return };
     match broker.control.peers().call(id, &request, CONTROLLER_TIMEOUT).await {
         Ok(theirs) if theirs.url == response.url => {
             response.lag_ms = response.lag_ms.max(theirs.lag_ms);

@@ -8,7 +8,7 @@ use tidemark_protocol::{
     quantity,
 };
 
-use crate::{Evidence, Members, Report, Rights, partitions};
+use crate::{Evidence, Members, Report, Rights};
 
 /// The lag is a problem beyond twice its target and this much more, as in the alerting rules.
 const LAG_MARGIN_MS: u64 = 30_000;
@@ -85,8 +85,10 @@ pub(crate) fn disagreement(evidence: &Evidence<'_>) -> Option<String> {
 pub(crate) fn advice(evidence: &Evidence<'_>, facts: &[(NodeId, &NodeFacts)]) -> Vec<String> {
     let Some(url) = url(facts) else { return Vec::new() };
     let backups = backups(facts);
-    let led: u64 = backups.clone().map(|backup| u64::from(backup.led_partitions)).sum();
-    let unreported = (partitions::listed(evidence).count() as u64).saturating_sub(led);
+    let reported = backups.clone().map(|backup| backup.partitions.min(backup.led_partitions));
+    let copied = evidence.topics.iter().filter(|topic| topic.is_copied);
+    let copied: u64 = copied.map(|topic| topic.partitions.len() as u64).sum();
+    let unreported = copied.saturating_sub(reported.map(u64::from).sum());
     let unprotected: u64 = backups.clone().map(|backup| u64::from(backup.unprotected)).sum();
     let except = match unprotected + unreported {
         0 => String::new(),

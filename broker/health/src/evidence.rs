@@ -6,9 +6,10 @@ use std::{
     sync::Arc,
 };
 
-use tidemark_controller::{Broker, Image, Partition};
+use tidemark_controller::{Broker, BucketConfig, Image, Partition};
 use tidemark_protocol::{
     BrokerId, NodeId, PartitionIndex,
+    ids::is_copyable,
     messages::{BrokerMetadata, HealthFinding, MirrorStatus, NodeFacts},
 };
 
@@ -97,6 +98,8 @@ impl Members {
 pub struct Topic<'a> {
     pub name: &'a str,
     pub min_insync_replicas: u16,
+    /// Whether brokers with a bucket back it up.
+    pub is_copied: bool,
     pub partitions: &'a [Arc<Partition>],
 }
 
@@ -106,6 +109,7 @@ impl<'a> Topic<'a> {
         let topics = image.topics().map(|topic| Self {
             name: &topic.name,
             min_insync_replicas: topic.config.min_insync_replicas,
+            is_copied: is_copyable(&topic.name) && BucketConfig::of(&topic.given).is_copied,
             partitions: &topic.partitions,
         });
         topics.collect()

@@ -16,7 +16,7 @@ const OBSTACLES_MAX: usize = 3;
 
 /// A partition with its topic.
 #[derive(Clone, Copy)]
-pub(crate) struct Located<'a> {
+struct Located<'a> {
     topic: Topic<'a>,
     index: PartitionIndex,
     state: &'a Partition,
@@ -74,7 +74,7 @@ fn partitions_of(topic: Topic<'_>) -> impl Iterator<Item = Located<'_>> {
 }
 
 /// All partitions but that of the audit topic, which is in no list of topics.
-pub(crate) fn listed<'a>(evidence: &Evidence<'a>) -> impl Iterator<Item = Located<'a>> {
+fn listed<'a>(evidence: &Evidence<'a>) -> impl Iterator<Item = Located<'a>> {
     let topics = evidence.topics.iter().filter(|topic| topic.name != AUDIT_TOPIC);
     topics.copied().flat_map(partitions_of)
 }

@@ -88,8 +88,12 @@ impl Cluster {
 
     fn examine<T>(&self, examine: impl FnOnce(&Evidence<'_>) -> T) -> T {
         let partitions = &[Arc::new(self.partition.clone())];
-        let topic =
-            Topic { name: self.topic, min_insync_replicas: self.min_insync_replicas, partitions };
+        let topic = Topic {
+            name: self.topic,
+            min_insync_replicas: self.min_insync_replicas,
+            is_copied: true,
+            partitions,
+        };
         examine(&Evidence { topics: vec![topic], ..self.evidence.clone() })
     }
 

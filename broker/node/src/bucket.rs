@@ -19,7 +19,8 @@ use std::{
 use tidemark_bucket::{BackupKey, Bucket, BucketError, CloudStore, layout};
 use tidemark_controller::{BucketConfig, Image, Topic};
 use tidemark_partitions::remote::Cache;
-use tidemark_protocol::{BrokerId, TimestampMs, ids::REGISTRY_TOPIC, is_internal_topic};
+pub use tidemark_protocol::ids::is_copyable;
+use tidemark_protocol::{BrokerId, TimestampMs};
 use tidemark_runtime::{
     config::NodeConfig, disk::Disk, memory::Memory, metrics::Metrics, tasks::Tasks,
 };
@@ -241,11 +242,6 @@ pub fn open(config: &NodeConfig, cluster_id: &str) -> Option<Bucket> {
         Ok(store) => Bucket::new(original::protect(Arc::new(store), cluster_id)),
         Err(error) => Bucket::new(Arc::new(Unusable(error))),
     })
-}
-
-/// Whether partitions of this name can be in the bucket.
-pub fn is_copyable(topic: &str) -> bool {
-    !is_internal_topic(topic) || [GROUPS_TOPIC, REGISTRY_TOPIC].contains(&topic)
 }
 
 pub fn is_copied(topic: &Topic) -> bool {

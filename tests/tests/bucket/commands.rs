@@ -6,7 +6,7 @@ use anyhow::Result;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, ClusterConfig},
-    rigs::bucket::{Store, assert_holds, cluster_id, produce, records, sync},
+    rigs::bucket::{Store, assert_holds, cluster_id, done, produce, records, run, sync},
     wait::eventually,
 };
 
@@ -133,6 +133,24 @@ fn the_backup_of_a_single_partition_without_a_leader_is_unknown() -> Result<()> 
         cli.done(&delete).says(&["not known to have caught up"]);
         let status = cli.run(&["bucket", "status", "-o", "json"]).json();
         assert!(status["recovery_point_ms"].is_null(), "{status}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_partition_that_is_not_copied_needs_no_leader() -> Result<()> {
+    let store = Store::new()?;
+    let config = ClusterConfig::apart(1, 2).flag("bucket-url", &store.url);
+    cluster::with(config.flag("bucket-lag", "200ms"), |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create scratch -p 2 -r 1 --set copy_to_bucket=false");
+        cluster.terminate(cluster.await_leader("scratch", 0, None)?)?;
+        done(&cli, "topic create orders -r 1");
+        produce(&cli, "orders", 0..1);
+        let status = done(&cli, "bucket status --sync --timeout 30s -o json").json();
+        assert!(status["recovery_point_ms"].is_i64(), "{status}");
+        let notes = run(&cli, "cluster health -o json").json()["notes"].to_string();
+        assert!(notes.contains("the recovery point is") && !notes.contains("except"), "{notes}");
         Ok(())
     })
 }
