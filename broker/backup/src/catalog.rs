@@ -51,7 +51,8 @@ async fn keep_current(
         let (began, had_registry) = (node.clock.now(), has_registry(&node.image()));
         let outcome = if is_in_charge(node) {
             handle.state().cataloged.get_or_insert((0, began));
-            handle.state().cut.get_or_insert(CutStatus { current_at: began, is_stored: false });
+            let untaken = CutStatus { current_at: began, is_stored: false, inherited_ms: None };
+            handle.state().cut.get_or_insert(untaken);
             Box::pin(Keeper::round(&mut keeper, context, expired)).await
         } else {
             let mut state = handle.state();

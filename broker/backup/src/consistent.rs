@@ -18,7 +18,10 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use tidemark_bucket::consistent::{ConsistentCut, ConsistentCutWriter, CutMetadata};
+use tidemark_bucket::{
+    BucketError,
+    consistent::{ConsistentCut, ConsistentCutWriter, CutMetadata},
+};
 use tidemark_controller::{Image, Topic};
 use tidemark_node::{
     bucket::{CutStatus, Timing, is_copied, is_copyable, millis},
@@ -104,13 +107,17 @@ pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, round
     // The next round may come this much later.
     let interval = handle.timing.upload.saturating_sub(handle.timing.commit);
     let mut schedule = Schedule::new(interval, handle.timing.commit);
+    let mut has_inherited = false;
     while taker.rounds.changed().await.is_ok() {
         let Some(round) = *taker.rounds.borrow_and_update() else {
             (schedule, taker.stored) = (Schedule::new(interval, handle.timing.commit), None);
             taker.writer = writer();
             handle.state().cut_problem = None;
+            has_inherited = false;
             continue;
         };
+        // After a failure, the next round tries again.
+        has_inherited = has_inherited || Box::pin(inherit(context)).await.is_ok();
         let began = node.clock.now();
         let is_awaited = {
             let state = handle.state();
@@ -128,11 +135,20 @@ pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, round
             state.cut_checked = Some(began);
         }
         if let Some(stored) = taker.stored.as_ref().filter(|_| outcome.is_ok()) {
-            state.cut = Some(CutStatus { current_at: began, is_stored: true });
+            state.cut = Some(CutStatus { current_at: began, is_stored: true, inherited_ms: None });
             state.cut_ms = state.cut_ms.max(stored.cut.at_ms);
         }
         state.cut_problem = outcome.err();
     }
+}
+
+/// Looks up the newest stored cut, which a restore gives until this node has taken one.
+async fn inherit(Context { node, handle }: Context<'_>) -> Result<(), BucketError> {
+    let newest = ConsistentCut::newest(&handle.bucket, &node.cluster_id, None).await?;
+    if let Some(status) = &mut handle.state().cut {
+        status.inherited_ms = newest.document.map(|(cut, _)| cut.at_ms);
+    }
+    Ok(())
 }
 
 /// Whether a cut needs the topic's leaders.

@@ -122,6 +122,8 @@ pub struct CutStatus {
     /// active controller.
     pub current_at: Instant,
     pub is_stored: bool,
+    /// Until then, the time of the newest cut that the bucket has from an earlier active controller.
+    pub inherited_ms: Option<TimestampMs>,
 }
 
 /// The intervals that follow from `bucket_lag`.

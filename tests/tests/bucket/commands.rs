@@ -154,3 +154,22 @@ fn a_partition_that_is_not_copied_needs_no_leader() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_new_active_controller_shows_the_stored_cut_while_it_can_take_none() -> Result<()> {
+    let store = Store::new()?;
+    let config = ClusterConfig::apart(1, 2).flag("bucket-url", &store.url);
+    cluster::with(config.flag("bucket-lag", "200ms"), |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders -p 1 -r 1");
+        sync(&cli);
+        cluster.terminate(cluster.await_leader("orders", 0, None)?)?;
+        let controller = cluster.await_controller(None)?;
+        cluster.terminate(controller)?;
+        cluster.start_node(controller)?;
+        eventually("the cut", || {
+            let status = run(&cli, "bucket status -o json");
+            Ok(status.is_done() && status.json()["consistent_cut_ms"].is_i64())
+        })
+    })
+}

@@ -73,9 +73,13 @@ fn summarize(
     summary.size_bytes = status.sizes.values().sum();
     {
         let state = bucket.state();
-        // Until this controller has stored a cut, the lag only tells for how long it has tried.
-        let lag = status.cut_lag.filter(|_| state.cut.is_some_and(|cut| cut.is_stored));
-        summary.consistent_lag_ms = lag.map(|lag| millis(lag).cast_unsigned());
+        // Until this controller has stored a cut, `cut_lag` only tells for how long it has tried.
+        let lag_ms = match state.cut {
+            Some(cut) if cut.is_stored => status.cut_lag.map(millis),
+            Some(cut) => cut.inherited_ms.map(|at_ms| node.clock.wall_ms().saturating_sub(at_ms)),
+            None => None,
+        };
+        summary.consistent_lag_ms = lag_ms.map(|ms| ms.max(0).cast_unsigned());
         summary.cut_lag_ms = summary.consistent_lag_ms;
         if let Some(why) = &state.cut_problem {
             summary.warnings.push(format!("the consistent cut does not advance: {why}"));
