@@ -86,17 +86,18 @@ impl CloudStore {
         .boxed()
     }
 
-    /// Lists a directory of the `file://` bucket in `root`.
+    /// Walks a directory of the `file://` bucket in `root`.
     fn walk<T: Send + 'static>(
         &self,
+        operation: &'static str,
         root: &std::path::Path,
         dir: String,
-        list: fn(&std::path::Path, &str) -> io::Result<T>,
+        visit: fn(&std::path::Path, &str) -> io::Result<T>,
     ) -> BoxFuture<'_, Result<T, BucketError>> {
         let root = root.to_owned();
-        self.run("list", dir, |_, path| async move {
-            let listed = tokio::task::spawn_blocking(move || list(&root, path.as_ref())).await?;
-            listed.map_err(|error| Error::Generic { store: "directory", source: error.into() })
+        self.run(operation, dir, |_, path| async move {
+            let outcome = tokio::task::spawn_blocking(move || visit(&root, path.as_ref())).await?;
+            outcome.map_err(|error| Error::Generic { store: "directory", source: error.into() })
         })
     }
 }
@@ -157,7 +158,7 @@ impl Store for CloudStore {
 
     fn list(&self, dir: String) -> BoxFuture<'_, Result<Vec<Listed>, BucketError>> {
         if let Some(root) = self.url.directory() {
-            return self.walk(root, dir, listing::files);
+            return self.walk("list", root, dir, listing::files);
         }
         self.run("list", dir, |store, path| async move {
             let listed = store.list(Some(&path)).map_ok(|object| {
@@ -170,7 +171,7 @@ impl Store for CloudStore {
 
     fn list_dirs(&self, dir: String) -> BoxFuture<'_, Result<Vec<String>, BucketError>> {
         if let Some(root) = self.url.directory() {
-            return self.walk(root, dir, listing::directories);
+            return self.walk("list", root, dir, listing::directories);
         }
         self.run("list", dir, |store, path| async move {
             let dirs = store.list_with_delimiter(Some(&path)).await?.common_prefixes;
@@ -190,5 +191,12 @@ impl Store for CloudStore {
             }
             Ok(())
         })
+    }
+
+    fn delete_unfinished(&self, dir: String) -> BoxFuture<'_, Result<(), BucketError>> {
+        match self.url.directory() {
+            Some(root) => self.walk("clean", root, dir, listing::delete_uploads),
+            None => async { Ok(()) }.boxed(),
+        }
     }
 }

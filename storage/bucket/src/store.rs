@@ -51,4 +51,10 @@ pub trait Store: fmt::Debug + Send + Sync {
 
     /// Deletes those of the objects that exist.
     fn delete(&self, names: Vec<String>) -> BoxFuture<'_, Result<(), BucketError>>;
+
+    /// Deletes what interrupted writes have left below a directory, which no listing shows. A write that is
+    /// still in progress there fails.
+    fn delete_unfinished(&self, _dir: String) -> BoxFuture<'_, Result<(), BucketError>> {
+        Box::pin(async { Ok(()) })
+    }
 }

@@ -173,3 +173,19 @@ fn a_new_active_controller_shows_the_stored_cut_while_it_can_take_none() -> Resu
         })
     })
 }
+
+#[test]
+fn clean_deletes_the_files_of_interrupted_uploads() -> Result<()> {
+    let store = Store::new()?;
+    let (id, partition) = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders -p 1");
+        produce(&cli, "orders", 0..1);
+        sync(&cli);
+        Ok((cluster_id(&cli)?, store.partitions(&cli, "orders")?.remove(0)))
+    })?;
+    fs::write(partition.join("00000000000000000001-a.log#1"), "a record")?;
+    done(&Cli::at(""), &format!("bucket clean {}/{id} --force --yes", store.url));
+    assert!(!partition.exists());
+    Ok(())
+}

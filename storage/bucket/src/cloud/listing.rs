@@ -1,7 +1,7 @@
 //! Makes a listing complete or an error. `object_store` takes two kinds of failure for an empty result: an
 //! error document with status 200, which S3 may send, and a file whose `stat` fails.
 
-use std::{io, path::Path, time::UNIX_EPOCH};
+use std::{fs, io, path::Path, time::UNIX_EPOCH};
 
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse};
 use reqwest::Method;
@@ -77,6 +77,27 @@ pub(super) fn directories(root: &Path, dir: &str) -> io::Result<Vec<String>> {
     Ok(directories.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect())
 }
 
+/// Deletes the files of unfinished uploads below a directory of the bucket in `root`, and the directories
+/// that held nothing else.
+pub(super) fn delete_uploads(root: &Path, dir: &str) -> io::Result<()> {
+    for entry in walk(root, dir, usize::MAX) {
+        let entry = entry?;
+        if !entry.file_type().is_file() || !is_upload(&entry.file_name().to_string_lossy()) {
+            continue;
+        }
+        match fs::remove_file(entry.path()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            removed => removed?,
+        }
+        for parent in entry.path().ancestors().skip(1).take_while(|parent| *parent != root) {
+            if fs::remove_dir(parent).is_err() {
+                break;
+            }
+        }
+    }
+    Ok(())
+}
+
 fn walk(
     root: &Path,
     dir: &str,
@@ -100,7 +121,7 @@ fn is_upload(name: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::symlink};
+    use std::os::unix::fs::symlink;
 
     use super::*;
 

@@ -132,6 +132,7 @@ pub(super) async fn run(session: &Session, args: &CleanArgs) -> Result<Exit, Cli
         if bucket.list(&layout::topics(cluster_id)).await?.is_empty() {
             delete_documents(bucket, cluster_id).await?;
         }
+        bucket.store().delete_unfinished(cluster_id.to_owned()).await?;
         (report.kept_objects, report.kept_bytes) = measure(bucket, cluster_id).await?;
     }
     session.output.print(&report)?;
