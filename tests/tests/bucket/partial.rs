@@ -255,8 +255,18 @@ fn a_deleted_topic_whose_catalogs_are_lost_is_still_named_and_readable() -> Resu
         assert_eq!(listed["uncataloged"][0]["name"], "invoices");
         assert_eq!(listed["uncataloged"][0]["id"], id.to_string());
         assert_eq!(run(&cli, &consume).exits(1).says(&["no catalog names"]).text(), records(0..10));
+        run(&cli, &consume).says(&["warning: no catalog names"]);
 
         cluster.terminate(1)?;
+        for object in files(&dir.join("topics").join(id.to_string()).join("0"), Some("log"))? {
+            let mut content = fs::read(&object)?;
+            let middle = content.len() / 2;
+            content[middle] ^= 1;
+            fs::write(&object, content)?;
+        }
+        let damaged = run(&cli, &consume);
+        damaged.exits(1).says(&["is corrupt", "--partition"]);
+        assert!(!damaged.describe().contains("checks the rest"), "{}", damaged.describe());
         while lose_newest_manifests(&dir.join("topics").join(id.to_string()))? {
             let listed = run(&cli, &format!("bucket list {} -o json", store.url)).json();
             assert_eq!(listed["uncataloged"][0]["id"], id.to_string());

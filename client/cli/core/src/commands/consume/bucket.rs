@@ -17,7 +17,7 @@ use super::{
 use crate::{
     backups::{Cluster, Source},
     exit::{CliError, Exit},
-    format::progress::Progress,
+    format::{output, progress::Progress},
     pattern,
     position::{Extent, Point, Range},
 };
@@ -29,6 +29,7 @@ struct Backup<'a> {
     bucket: &'a Bucket,
     topic: Arc<str>,
     partition: PartitionIndex,
+    is_cataloged: bool,
     dir: String,
     manifest: Manifest,
     entries: Vec<Entry>,
@@ -55,11 +56,14 @@ pub(super) async fn run(
         };
         let topic = topics.get(name.as_str()).copied().or_else(|| by_id(cluster, &name));
         let topic = topic.ok_or_else(|| explain(not_found(format!("topic `{name}`"))))?;
-        if cluster.backup.catalog.topics.iter().all(|it| it.id != topic.id) {
-            problems.push(format!(
+        let is_cataloged = cluster.backup.catalog.topics.iter().any(|it| it.id == topic.id);
+        if !is_cataloged {
+            let problem = format!(
                 "no catalog names topic {name}, so its newest records may be absent, and those of its \
                  last trim present"
-            ));
+            );
+            output::note(format_args!("warning: {problem}; `tidemark bucket verify` skips it"));
+            problems.push(problem);
         }
         if let Some(missing) = args.partition.iter().find(|it| **it >= topic.partitions) {
             return Err(not_found(format!("partition {name}/{missing}")));
@@ -69,8 +73,10 @@ pub(super) async fn run(
             let dir = cluster.dir(topic, partition);
             let (manifest, problem) = cluster.manifest(bucket, topic, partition).await?;
             problems.extend(problem);
-            let (entries, topic) = (bucket.entries(&manifest).await?, topic.name.as_str().into());
-            let backup = Backup { bucket, topic, partition, dir, manifest, entries };
+            let entries = bucket.entries(&manifest).await;
+            let entries = entries.map_err(|error| unreadable(error, is_cataloged))?;
+            let topic = topic.name.as_str().into();
+            let backup = Backup { bucket, topic, partition, is_cataloged, dir, manifest, entries };
             let mut slice = backup.slice(range).await?;
             let printed = backup.print(args, &mut slice, printer, &mut progress, pace).await;
             problems.extend(backup.passed_gaps(&slice));
@@ -88,6 +94,17 @@ fn by_id<'a>(cluster: &'a Cluster, text: &str) -> Option<&'a CatalogTopic> {
     let (id, backup) = (TopicId::parse(text)?, &cluster.backup);
     let mut all = backup.catalog.topics.iter().chain(backup.uncataloged.iter().map(|it| &it.topic));
     all.find(|topic| topic.id == id && !topic.is_expired)
+}
+
+/// The usual message for a corrupt object names `bucket verify`, which checks only the topics of the catalog.
+fn unreadable(error: BucketError, is_cataloged: bool) -> CliError {
+    match error {
+        BucketError::Corrupt { name, problem } if !is_cataloged => CliError::error(format!(
+            "{name} in the bucket is corrupt: {problem}"
+        ))
+        .with_hint("read the other partitions with --partition, and later records with --offset"),
+        other => other.into(),
+    }
 }
 
 /// Fails if records may have been left out.
@@ -164,7 +181,7 @@ impl Backup<'_> {
         let (Some(time), start) = (time, self.manifest.start) else { return Ok(None) };
         let may_have = |it: &&Entry| it.end > start && it.max_timestamp >= time && !it.is_gap;
         for entry in self.entries.iter().filter(may_have) {
-            let object = self.bucket.object(&self.dir, entry).await?;
+            let object = self.object(entry).await?;
             let found = object.offset_for_timestamp(start..entry.end, time);
             let corrupt = |error| CliError::error(format!("{} is corrupt: {error}", entry.object));
             if let Some((offset, _)) = found.map_err(corrupt)? {
@@ -174,11 +191,16 @@ impl Backup<'_> {
         Ok(Some(self.manifest.end))
     }
 
+    async fn object(&self, entry: &Entry) -> Result<Object, CliError> {
+        let downloaded = self.bucket.object(&self.dir, entry).await;
+        downloaded.map_err(|error| unreadable(error, self.is_cataloged))
+    }
+
     fn objects(
         &self,
         is_wanted: impl Fn(&&Entry) -> bool,
-    ) -> impl Stream<Item = Result<(&Entry, Object), BucketError>> {
-        let download = async |entry| Ok((entry, self.bucket.object(&self.dir, entry).await?));
+    ) -> impl Stream<Item = Result<(&Entry, Object), CliError>> {
+        let download = async |entry| Ok((entry, self.object(entry).await?));
         stream::iter(self.entries.iter().filter(is_wanted))
             .map(download)
             .buffered(DOWNLOADS_IN_FLIGHT)
