@@ -93,6 +93,8 @@ fn a_corrupt_offloaded_object_is_a_health_problem(cluster: &Cluster, store: &Sto
     await_problem(&cli, "no disk has these records")?;
     let health = run(&cli, "cluster health -o json").exits(DEGRADED).json();
     assert!(health["problems"].to_string().contains("orders/0"), "{health}");
+    let unreadable = "broker 1: orders/0: consumers cannot read";
+    assert!(health["problems"].to_string().contains(unreadable), "{health}");
     for series in ["tidemark_bucket_damaged_objects", "tidemark_checksum_failures_total"] {
         let metrics =
             tidemark_tests::http::get(cluster.addresses(1)?.http_listen, "/metrics")?.body;

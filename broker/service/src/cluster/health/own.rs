@@ -8,8 +8,8 @@ use std::{
 
 use tidemark_cluster::copies::Copies;
 use tidemark_health::{Members, Report, judge_own};
-use tidemark_node::{bucket::report::BackupReport, monitor::Checked};
-use tidemark_partitions::view::PartitionView;
+use tidemark_node::{bucket::report::BackupReport, damage::Problem, monitor::Checked};
+use tidemark_partitions::{problems::ProblemKind, remote::Leadership, view::PartitionView};
 use tidemark_protocol::messages::{HealthFinding, NodeCheck, NodeFacts, QuorumMember, Verdict};
 use tidemark_runtime::{clock::OFFSET_MS_MAX, long_scan::long_scan, tasks::Shutdown};
 use tokio::time::{sleep, timeout};
@@ -42,8 +42,11 @@ pub(super) async fn check(broker: &Broker, mirrors: &dyn MirrorHealth) {
         let views = broker.partitions.all();
         let findings = commits(broker, &views).into_iter().chain(coordinators(broker)).collect();
         let backup = BackupReport::of(broker, &broker.image(), &views, |_, _| {});
+        let mut damage = broker.damage_among(&views);
+        damage.extend(views.iter().filter_map(|view| unreadable_in_bucket(view)));
+        damage.sort_unstable();
         let facts = NodeCheck {
-            damage: describe::list(broker.damage_among(&views), |_| true),
+            damage: describe::list(damage, |_| true),
             backup: backup.summary,
             backup_problems: backup.problems,
             mirror_problems: mirrors.problem_count() as u64,
@@ -53,6 +56,24 @@ pub(super) async fn check(broker: &Broker, mirrors: &dyn MirrorHealth) {
     });
     let at_ms = broker.clock.monotonic_ms();
     broker.monitor.evidence().checked = Some(Checked { at_ms, findings, facts });
+}
+
+/// A damaged object is more than a problem of the backup if consumers get its records from the bucket.
+fn unreadable_in_bucket(view: &PartitionView) -> Option<Problem> {
+    let offloaded_end = view.remote_end()?;
+    let first_damaged = |led: &mut Leadership| led.damaged.keys().next().copied();
+    let base = view.remote.lead(None, first_damaged)?.filter(|base| *base < offloaded_end)?;
+    let message = format!(
+        "consumers cannot read the offloaded records from offset {} on, because their object is \
+         missing or corrupt; `tidemark bucket status` names the object and the cure",
+        base.max(view.log_start_offset())
+    );
+    Some(Problem {
+        kind: ProblemKind::NoIntactCopy,
+        topic: Arc::clone(&view.topic),
+        id: view.id,
+        message,
+    })
 }
 
 /// The outcome of the last check, and what is known without one.
