@@ -93,8 +93,8 @@ fn judge_facts(
     rights: Rights<'_>,
 ) -> Vec<HealthFinding> {
     let mut problems = Vec::new();
-    for (id, facts) in facts {
-        problems.extend(nodes::problems(&members.name(*id), facts, rights));
+    for (id, own) in facts {
+        problems.extend(nodes::problems(&members.name(*id), own, facts.len(), rights));
     }
     problems.extend(backup::problems(members, facts, rights));
     problems.extend(nodes::mirror_problems(members, facts, mirrors));

@@ -10,8 +10,8 @@ use crate::{Members, Rights, quorum::LOST_MAJORITY_CURE};
 
 /// A disk with less free space is a problem.
 const FREE_PERCENT_MIN: u64 = 5;
-/// Most damaged replicas that are named for one broker.
-const DAMAGE_NAMED_MAX: usize = 10;
+/// Most problems of replicas that are named for all brokers together, so that the verdict fits in a response.
+const DAMAGE_NAMED_MAX: usize = 2_000;
 
 pub(crate) fn in_metadata(members: &Members) -> Vec<String> {
     let mut problems = Vec::new();
@@ -29,8 +29,13 @@ pub(crate) fn in_metadata(members: &Members) -> Vec<String> {
     problems
 }
 
-/// `node` is the name by which the problems refer to it.
-pub(crate) fn problems(node: &str, facts: &NodeFacts, rights: Rights<'_>) -> Vec<String> {
+/// `node` is the name by which the problems refer to it. It is one of `node_count` that are judged together.
+pub(crate) fn problems(
+    node: &str,
+    facts: &NodeFacts,
+    node_count: usize,
+    rights: Rights<'_>,
+) -> Vec<String> {
     let mut problems = Vec::new();
     for (reason, detail) in &facts.not_ready {
         // The detail can quote the path of a log.
@@ -42,7 +47,7 @@ pub(crate) fn problems(node: &str, facts: &NodeFacts, rights: Rights<'_>) -> Vec
     }
     problems.extend(disk(&facts.disk).map(|problem| format!("{node}: {problem}")));
     if let Some(check) = &facts.check {
-        let damage = damage(&check.damage, rights).into_iter();
+        let damage = damage(&check.damage, DAMAGE_NAMED_MAX / node_count, rights).into_iter();
         problems.extend(damage.map(|problem| format!("{node}: {problem}")));
     }
     problems
@@ -59,15 +64,19 @@ fn disk(dir: &LogDirDescription) -> Option<String> {
     is_short.then(|| format!("only {free} free in {path}"))
 }
 
-fn damage(damage: &DescribeDamageResponse, rights: Rights<'_>) -> Vec<String> {
+fn damage(damage: &DescribeDamageResponse, named_max: usize, rights: Rights<'_>) -> Vec<String> {
     let visible = damage.problems.iter().filter(|problem| (rights.may_describe)(&problem.topic));
     let mut lines: Vec<_> = visible
-        .take(DAMAGE_NAMED_MAX)
+        .take(named_max)
         .map(|problem| format!("{}/{}: {}", problem.topic, problem.partition, problem.message))
         .collect();
     if let unnamed @ 1.. = damage.count.saturating_sub(lines.len() as u64) {
         let noun = if lines.is_empty() { "problem" } else { "more problem" };
-        lines.push(format!("{} with damaged replicas", quantity::counted(unnamed, noun)));
+        lines.push(format!(
+            "{} with damaged replicas; `tidemark cluster health --deep` names each damaged partition \
+             that you may describe",
+            quantity::counted(unnamed, noun)
+        ));
     }
     lines
 }

@@ -339,3 +339,16 @@ fn the_backup_is_called_undamaged_only_if_every_leader_has_verified_it() {
         assert!(!Cluster::with(doubt).advice(ALL).contains("no damage"));
     }
 }
+
+#[test]
+fn all_damage_that_a_broker_has_listed_is_named() {
+    let cluster = Cluster::with(|cluster| {
+        let problem = |index| ReplicaProblem::new("salaries", index, "corrupt", "bad".to_owned());
+        let damage = &mut cluster.check(2).damage;
+        damage.count = 101;
+        damage.problems.extend((0..100).map(problem));
+    });
+    let text = cluster.judged(ALL).1;
+    assert!(text.contains("salaries/99: bad\nbroker 2: 1 more problem"), "{text}");
+    assert!(text.contains("`tidemark cluster health --deep`"), "{text}");
+}

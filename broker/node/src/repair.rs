@@ -129,7 +129,10 @@ async fn attempt<'a>(
         }
     };
     match obstacle {
-        Obstacle::NoCopy { offsets, reasons } if !will_truncate => report(view, &offsets, &reasons),
+        Obstacle::NoCopy { offsets, reasons } if !will_truncate => {
+            let has_peers = node.image().partition(view.id).is_some_and(|it| it.replicas.len() > 1);
+            report(view, &offsets, &reasons, has_peers);
+        }
         Obstacle::Local(failure) => {
             tracing::warn!(partition = %view.name(), %failure, "cannot repair a corrupt log yet");
         }
@@ -152,21 +155,28 @@ async fn may_discard_diverged(node: &Node, view: &PartitionView) -> Result<bool,
     Ok(!RepairCommand::ask(view, |reply| RepairCommand::IsProtected(first, reply)).await?)
 }
 
-fn report(view: &PartitionView, offsets: &Range<Offset>, reasons: &[String]) {
+fn report(view: &PartitionView, offsets: &Range<Offset>, reasons: &[String], has_peers: bool) {
     let reasons = if reasons.is_empty() {
         "there is no other replica".to_owned()
     } else {
         reasons.join("; ")
     };
     let Range { start, end } = offsets;
-    let message = format!(
-        "no replica has an intact copy of offsets {start} to {} ({reasons}); nothing is discarded. \
-         Start any replica that is down, or give up all records before offset {end} with \
-         `tidemark topic trim {} --partition {} --before {end}`",
-        end - 1,
-        view.topic,
-        view.id.partition
-    );
+    let message = if has_peers {
+        format!(
+            "no replica has an intact copy of offsets {start} to {} ({reasons}); nothing is discarded. \
+             Start any replica that is down, or give up all records before offset {end} with \
+             `tidemark topic trim {} --partition {} --before {end}`",
+            end - 1,
+            view.topic,
+            view.id.partition
+        )
+    } else {
+        // The report of the corruption itself has the offsets and the cure.
+        format!(
+            "no replica has an intact copy of the damaged records ({reasons}); nothing is discarded"
+        )
+    };
     if view.problems.all().get(&ProblemKind::NoIntactCopy) != Some(&message) {
         tracing::error!(partition = %view.name(), "{message}");
     }

@@ -15,9 +15,11 @@ use tidemark_protocol::{
     batch::{BatchHeader, batches},
 };
 use tidemark_tests::{
+    cli::Cli,
     cluster::TIMEOUT,
     process::{Broker, BrokerConfig},
     raw::{Raw, batch},
+    wait::eventually,
 };
 
 const SEGMENT_BYTES: &str = "1MiB";
@@ -154,6 +156,22 @@ fn scrubbing_finds_corruption_before_a_consumer_reads_it() -> Result<()> {
     }
     ensure!(fixture.read(&broker, 2)? == Err(ErrorCode::CorruptData), "it is refused");
     ensure!(fixture.read(&broker, 3)? == Ok(value(3)), "what follows is served");
+    Ok(())
+}
+
+#[test]
+fn health_lists_the_corrupt_range_of_a_single_replica_once() -> Result<()> {
+    let fixture = Fixture::build()?;
+    // Replays the journal first, which could otherwise restore the flipped bit.
+    let config = fixture.config.start()?.kill()?;
+    flip_a_bit(&fixture.files("log")?[0])?;
+    let broker = config.start()?;
+    ensure!(fixture.read(&broker, 2)? == Err(ErrorCode::CorruptData), "it is refused");
+    eventually("the repair to give up", || {
+        Ok(broker.metric(r#"tidemark_damaged_replicas{kind="no_intact_copy"}"#)? == Some(1.0))
+    })?;
+    let health = Cli::new(&broker).run(&["cluster", "health", "-o", "json"]).json().to_string();
+    ensure!(health.matches("offsets 2 to 2").count() == 1, "{health}");
     Ok(())
 }
 

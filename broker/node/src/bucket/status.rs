@@ -11,7 +11,7 @@ use tidemark_partitions::{
     remote::{DOWNLOAD_CURE, Leadership, Sample},
     view::PartitionView,
 };
-use tidemark_protocol::Offset;
+use tidemark_protocol::{Offset, quantity};
 use tidemark_runtime::{
     clock::Clock,
     metrics::{Scrape, table},
@@ -34,6 +34,7 @@ pub struct Status {
     pub swept_at: Vec<Option<Instant>>,
     failing: u32,
     node_problems: usize,
+    unlisted_problems: u64,
     pub damaged_objects: u64,
     pub verified_age: Option<Duration>,
     /// By topic.
@@ -92,6 +93,12 @@ impl Status {
                     .lead(None, |it| status.add(view, replaceable, import_end, it, clock.now()));
             }
         }
+        if status.unlisted_problems > 0 {
+            let more = quantity::counted(status.unlisted_problems, "more problem");
+            status
+                .problems
+                .push((None, format!("{more} of partitions; the broker's log has them")));
+        }
         status
     }
 
@@ -133,6 +140,8 @@ impl Status {
             if self.problems.len() < self.node_problems + PROBLEMS_MAX {
                 let problem = format!("{}: {problem}", view.name());
                 self.problems.push((Some(Arc::clone(&view.topic)), problem));
+            } else {
+                self.unlisted_problems += 1;
             }
         }
     }
