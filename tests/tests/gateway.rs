@@ -104,6 +104,23 @@ fn a_mistaken_request_registers_no_schema() -> Result<()> {
     let written =
         http::post(config.listen, "/topics/missing", "application/vnd.kafka.avro.v2+json", &body)?;
     assert_eq!((written.status, http::get(config.listen, "/subjects")?.body.as_str()), (404, "[]"));
+    cli.done(&["topic", "create", "counts", "--partitions", "1"]);
+    let produce = |value_schema: &str, records: Value| {
+        let body = json!({ "key_schema": r#""string""#, "value_schema": value_schema, "records": records });
+        let content_type = "application/vnd.kafka.avro.v2+json";
+        http::post(config.listen, "/topics/counts", content_type, &body.to_string())
+    };
+    for (value_schema, records, status) in [
+        (r#""long""#, json!([{ "key": "k", "value": 1 }, { "key": "k", "value": "one" }]), 422),
+        ("{", json!([{ "key": "k", "value": 1 }]), 422),
+        (r#""long""#, json!([{ "key": "k", "value": 1, "partition": 1 }]), 400),
+        (r#""long""#, json!([]), 400),
+    ] {
+        let rejected = produce(value_schema, records)?;
+        assert_eq!(rejected.status, status, "{}", rejected.body);
+        assert_eq!(http::get(config.listen, "/subjects")?.body, "[]", "{}", rejected.body);
+    }
+    assert_eq!(produce(r#""long""#, json!([{ "key": "k", "value": 1 }]))?.status, 200);
     register("syntax = \"proto3\";\rmessage A { map<int32, int32> m = 1; message B {} }\r")
         .exits(0)
         .says(&["a map precedes"]);

@@ -15,7 +15,7 @@ use futures_util::FutureExt as _;
 use tidemark_client::{Admin, AdminError, RequestError};
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{SchemaId, SchemaKey, StoredSchema},
+    messages::{SchemaDefinition, SchemaId, SchemaKey, StoredSchema},
 };
 pub use tidemark_schema::limits::SCHEMA_BYTES_MAX;
 use tidemark_schema::{Schema, wire};
@@ -109,12 +109,20 @@ impl Schemas {
         };
         let StoredSchema { id, definition, dependencies, .. } = stored;
         let dependencies = resolve(&definition, &dependencies, fetch).await?.map_err(refused)?;
+        let schema = self.parse_in_turn(definition, dependencies).await?;
+        self.cache().insert(id, Arc::clone(&schema), schema.memory_bytes());
+        Ok(schema)
+    }
+
+    async fn parse_in_turn(
+        &self,
+        definition: SchemaDefinition,
+        dependencies: Dependencies,
+    ) -> Result<Arc<Schema>, AdminError> {
         let _turn = self.parsing.acquire().await;
         let parsing = tokio::task::spawn_blocking(move || parse(&definition, &dependencies));
         let stopped = |_| refused(Failure::new(ErrorCode::NotReady, "the process is stopping"));
-        let schema = Arc::new(parsing.await.map_err(stopped)?.map_err(refused)?);
-        self.cache().insert(id, Arc::clone(&schema), schema.memory_bytes());
-        Ok(schema)
+        Ok(Arc::new(parsing.await.map_err(stopped)?.map_err(refused)?))
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache<SchemaId, Arc<Schema>>> {

@@ -44,6 +44,10 @@ struct Prepared {
     key: Option<u64>,
 }
 
+pub(crate) fn no_records() -> ApiError {
+    ApiError::invalid("the request has no records")
+}
+
 pub(crate) fn too_many() -> ApiError {
     let message =
         format!("a request can have {RECORDS_MAX} records and {HEADERS_MAX} headers; split it");
@@ -60,7 +64,7 @@ impl Call {
     async fn prepare(&self, session: &Session, mut write: Write) -> Result<Prepared, ApiError> {
         self.caller.require(Operation::Write, ResourceKind::Topic, &write.topic)?;
         if write.records.is_empty() {
-            return Err(ApiError::invalid("the request has no records"));
+            return Err(no_records());
         }
         let user = self.caller.principal().map_or("", |principal| &principal.user);
         let key = (!write.idempotency_key.is_empty()).then(|| write.digest(user));

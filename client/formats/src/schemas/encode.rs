@@ -4,7 +4,7 @@ use std::{str::FromStr, sync::Arc};
 
 use bytes::Bytes;
 use tidemark_client::{Admin, AdminError};
-use tidemark_protocol::messages::{SchemaKey, SchemaType};
+use tidemark_protocol::messages::{SchemaDefinition, SchemaKey, SchemaType};
 use tidemark_schema::{Schema, SchemaError, wire};
 
 use super::{Part, Schemas};
@@ -45,7 +45,8 @@ impl FromStr for SchemaChoice {
 #[derive(Clone, Debug)]
 pub struct Encoder {
     part: Part,
-    id: u32,
+    /// `None`: the schema is not registered.
+    id: Option<u32>,
     schema: Arc<Schema>,
     message: Option<String>,
     is_standard: bool,
@@ -64,7 +65,7 @@ impl Schemas {
             Source::Subject(subject) => admin.schema_version(subject, None).await?.1,
             Source::Id(id) => admin.schema(SchemaKey::Id(*id), &own).await?,
         };
-        let (id, message) = (stored.id.id, choice.message.clone());
+        let (id, message) = (Some(stored.id.id), choice.message.clone());
         Ok(Encoder {
             part,
             id,
@@ -73,6 +74,17 @@ impl Schemas {
             is_standard: false,
         })
     }
+
+    /// An encoder that checks records before their schema, which has no references, is registered. What it
+    /// returns has the final size, but no valid id.
+    pub async fn trial_encoder(
+        &self,
+        part: Part,
+        definition: SchemaDefinition,
+    ) -> Result<Encoder, AdminError> {
+        let schema = self.parse_in_turn(definition, Vec::new()).await?;
+        Ok(Encoder { part, id: None, schema, message: None, is_standard: false })
+    }
 }
 
 impl Encoder {
@@ -80,7 +92,8 @@ impl Encoder {
     pub fn encode(&self, json: &[u8]) -> Result<Bytes, String> {
         let encode = if self.is_standard { Schema::encode_standard } else { Schema::encode };
         let payload = encode(&self.schema, self.text(json)?, self.message.as_deref());
-        Ok(wire::frame(self.id, &payload.map_err(|error| self.mismatch(&error))?).into())
+        Ok(wire::frame(self.id.unwrap_or(0), &payload.map_err(|error| self.mismatch(&error))?)
+            .into())
     }
 
     fn text<'a>(&self, json: &'a [u8]) -> Result<&'a str, String> {
@@ -88,7 +101,11 @@ impl Encoder {
     }
 
     fn mismatch(&self, error: &SchemaError) -> String {
-        format!("the {} does not match schema {}: {error}", self.part.name(), self.id)
+        format!("the {} does not match {}: {error}", self.part.name(), self.schema_name())
+    }
+
+    fn schema_name(&self) -> String {
+        self.id.map_or_else(|| "the given schema".to_owned(), |id| format!("schema {id}"))
     }
 
     /// Like [`Self::encode`], for text that may also be a string without its quotation marks.
@@ -108,8 +125,8 @@ impl Encoder {
         let (found, wanted) = (self.schema.format().name(), schema_type.name());
         if found != wanted {
             return Err(format!(
-                "schema {} is {found}, not {wanted}; use its content type",
-                self.id
+                "{} is {found}, not {wanted}; use its content type",
+                self.schema_name()
             ));
         }
         Ok(Self { is_standard: true, ..self })

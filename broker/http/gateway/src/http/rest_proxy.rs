@@ -7,6 +7,7 @@ use axum::{
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::{json, value::RawValue};
+use tidemark_client::ProduceError;
 use tidemark_formats::{
     json::{InputRecord, compact, explain, from_base64},
     schemas::Part,
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     ApiError, Call, REQUEST_BYTES_MAX, Target,
-    produce::{self, HEADERS_MAX},
+    produce::{self, HEADERS_MAX, Write},
 };
 
 /// Fluent Bit sends a chunk of 2 MB as one request, and discards it if it is refused.
@@ -93,6 +94,16 @@ enum Schema {
     Id(u32),
     /// It is registered for the topic.
     Given(SchemaDefinition),
+}
+
+impl Schema {
+    fn id(&self) -> Option<u32> {
+        if let Self::Id(id) = self { Some(*id) } else { None }
+    }
+
+    fn given(&self) -> Option<&SchemaDefinition> {
+        if let Self::Given(definition) = self { Some(definition) } else { None }
+    }
 }
 
 #[derive(Serialize)]
@@ -169,14 +180,25 @@ async fn write(
         return Err(ApiError::invalid("name the schemas in the body, not in the query"));
     }
 
+    write.records = records;
+    if let Format::Schema(schema_type) = format {
+        write.standard = Some(schema_type);
+        write.key_schema = choice(key_schema.as_ref().and_then(Schema::id));
+        write.schema = choice(value_schema.as_ref().and_then(Schema::id));
+    }
+    let given_key = key_schema.as_ref().and_then(Schema::given);
+    let given_value = value_schema.as_ref().and_then(Schema::given);
+    // A mistaken request must not leave a subject or a version behind.
+    if given_key.is_some() || given_value.is_some() {
+        check_destination(call, &write).await?;
+        Box::pin(call.check_encoding(&write, given_key, given_value)).await?;
+    }
     let key_schema_id = schema_id(call, topic, Part::Key, key_schema).await?;
     let value_schema_id = schema_id(call, topic, Part::Value, value_schema).await?;
-    if let Format::Schema(schema_type) = format {
-        let choice = |id: Option<u32>| id.map_or_default(|id| id.to_string());
-        (write.key_schema, write.schema) = (choice(key_schema_id), choice(value_schema_id));
-        write.standard = Some(schema_type);
+    if write.standard.is_some() {
+        write.key_schema = choice(key_schema_id);
+        write.schema = choice(value_schema_id);
     }
-    write.records = records;
     let results = call.produce(write).await?.results.into_iter();
     let offsets = results.map(|it| Placed {
         partition: it.partition,
@@ -213,6 +235,26 @@ fn assign(records: &mut [InputRecord], partition: &str) -> Result<(), ApiError> 
     Ok(())
 }
 
+/// Fails unless there are records, and their topic and partitions exist.
+async fn check_destination(call: &Call, write: &Write) -> Result<(), ApiError> {
+    let mut metadata = call.admin().await?.newest_metadata(Some(vec![write.topic.clone()])).await?;
+    let topic = metadata.topics.pop().ok_or_else(|| ApiError::unknown_topic(&write.topic))?;
+    if write.records.is_empty() {
+        return Err(produce::no_records());
+    }
+    let partitions = u32::try_from(topic.partitions.len()).unwrap_or(u32::MAX);
+    let mut named = write.records.iter().filter_map(|record| record.partition);
+    named.find(|partition| *partition >= partitions).map_or(Ok(()), |partition| {
+        Err(ProduceError::UnknownPartition { topic: topic.name.into(), partition, partitions }
+            .into())
+    })
+}
+
+/// How a [`Write`] names the schema with this id, or none.
+fn choice(id: Option<u32>) -> String {
+    id.map_or_default(|id| id.to_string())
+}
+
 async fn schema_id(
     call: &Call,
     topic: &str,
@@ -224,10 +266,6 @@ async fn schema_id(
         Some(Schema::Id(id)) => Some(id),
         Some(Schema::Given(definition)) => {
             let admin = call.admin().await?;
-            // A write to a misspelt topic must not leave a subject behind.
-            if admin.newest_metadata(Some(vec![topic.to_owned()])).await?.topics.is_empty() {
-                return Err(ApiError::unknown_topic(topic));
-            }
             Some(admin.register_schema(&part.subject(topic), definition).await?.id)
         }
     })

@@ -6,7 +6,7 @@ use tidemark_formats::{
     json::InputRecord,
     schemas::{Encoder, Part},
 };
-use tidemark_protocol::ErrorCode;
+use tidemark_protocol::{ErrorCode, messages::SchemaDefinition};
 use tokio::time::Instant;
 
 use super::Write;
@@ -43,6 +43,43 @@ impl Call {
             self.encoder(session, &write.topic, Part::Key, &write.key_schema, max_age).await?;
         let value =
             self.encoder(session, &write.topic, Part::Value, &write.schema, max_age).await?;
+        self.encode_with(write, key, value).await
+    }
+
+    /// Fails if the records do not match their schemas. Those that are `given` need not be registered, and
+    /// `write` names the others.
+    pub(crate) async fn check_encoding(
+        &self,
+        write: &Write,
+        given_key: Option<&SchemaDefinition>,
+        given_value: Option<&SchemaDefinition>,
+    ) -> Result<(), ApiError> {
+        let session = self.session().await?;
+        let key = self.trial_encoder(&session, write, Part::Key, given_key).await?;
+        let value = self.trial_encoder(&session, write, Part::Value, given_value).await?;
+        self.encode_with(write, key, value).await.map(drop)
+    }
+
+    async fn trial_encoder(
+        &self,
+        session: &Session,
+        write: &Write,
+        part: Part,
+        given: Option<&SchemaDefinition>,
+    ) -> Result<Option<Encoder>, ApiError> {
+        if let Some(definition) = given {
+            return Ok(Some(self.shared.schemas.trial_encoder(part, definition.clone()).await?));
+        }
+        let choice = if part == Part::Key { &write.key_schema } else { &write.schema };
+        self.encoder(session, &write.topic, part, choice, ENCODER_MAX_AGE).await
+    }
+
+    async fn encode_with(
+        &self,
+        write: &Write,
+        key: Option<Encoder>,
+        value: Option<Encoder>,
+    ) -> Result<Vec<InputRecord>, ApiError> {
         let [key, value] = [key, value].map(|encoder| match (encoder, write.standard) {
             (Some(encoder), Some(schema_type)) => encoder.standard(schema_type).map(Some),
             (encoder, _) => Ok(encoder),
