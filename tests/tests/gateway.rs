@@ -2,7 +2,8 @@
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
-use tidemark_tests::{cli::Cli, http, process::BrokerConfig};
+use tidemark_protocol::messages::{DescribeGroupRequest, GroupState};
+use tidemark_tests::{cli::Cli, http, process::BrokerConfig, raw::Raw};
 
 #[test]
 fn the_console_decodes_and_searches_by_schema() -> Result<()> {
@@ -207,8 +208,14 @@ fn a_queue_is_not_deleted_under_an_idle_worker_even_after_a_crash() -> Result<()
     cli.done(&["group", "seek", "idle", "jobs", "--to", "start", "--yes"]);
     cli.run(&["group", "delete", "idle", "--dry-run"]).exits(4).says(&["has members"]);
     let group = cli.done(&["group", "describe", "idle", "-o", "json"]).json();
-    // Kafka's tool resets only an empty group.
-    assert_eq!(group["state"], "empty");
+    assert_eq!(group["state"], "stable");
+    let groups = cli.done(&["group", "list", "-o", "json"]).json();
+    assert_eq!([0, 1].map(|at| groups["groups"][at]["state"].clone()), ["stable", "empty"]);
+    let through_http = http::get(config.listen, "/v1/groups/idle")?.body;
+    assert_eq!(serde_json::from_str::<Value>(&through_http)?["state"], "stable");
+    // Kafka's tool resets only a group that its coordinator calls empty.
+    let request = DescribeGroupRequest { group: "idle".to_owned() };
+    assert_eq!(Raw::open(&broker)?.call(&request, &[])?.0?.state, GroupState::Empty);
     let member = group["members"][0]["id"].as_str().unwrap_or_default();
     cli.done(&["group", "kick", "idle", member, "--yes"]);
     cli.done(&["group", "delete", "idle", "stopped", "--yes"]);

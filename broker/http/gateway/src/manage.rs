@@ -5,7 +5,7 @@ use std::time::Duration;
 use tidemark_client::{AdminError, NewTopic, OffsetSpec, TopicChanges};
 use tidemark_protocol::{
     ErrorCode, is_internal_topic,
-    messages::{Operation, ResourceKind, TopicMetadata},
+    messages::{GroupState, Operation, ResourceKind, TopicMetadata},
 };
 
 use crate::{
@@ -102,7 +102,7 @@ impl Call {
         let groups = listed.groups.into_iter();
         let groups = groups.map(|it| Group {
             name: it.group,
-            state: state_name(it.state).to_owned(),
+            state: shown_state(it.state, it.members),
             member_count: it.members,
             ..Group::default()
         });
@@ -137,7 +137,7 @@ impl Call {
         let member_count = members.len().try_into().unwrap_or(u32::MAX);
         Ok(Group {
             name,
-            state: state_name(group.state).to_owned(),
+            state: shown_state(group.state, member_count),
             member_count,
             members,
             offsets: offsets.collect(),
@@ -188,4 +188,10 @@ fn summary(topic: &TopicMetadata) -> Topic {
         settings: topic.settings.clone(),
         partitions: Vec::new(),
     }
+}
+
+/// For Kafka's tools, the coordinator does not count the member that stands for HTTP and gRPC workers.
+fn shown_state(state: GroupState, member_count: u32) -> String {
+    let has_only_workers = state == GroupState::Empty && member_count > 0;
+    state_name(if has_only_workers { GroupState::Stable } else { state }).to_owned()
 }

@@ -71,8 +71,10 @@ pub(crate) async fn run(session: &Session, args: GroupArgs) -> Result<Exit, CliE
 const NOT_READY: &str = "not-ready";
 
 /// A group's state, as JSON and tables show it.
-fn state(state: GroupState, protocol: &str) -> &'static str {
+fn state(state: GroupState, protocol: &str, has_members: bool) -> &'static str {
     match state {
+        // For Kafka's tools, the coordinator does not count the member that stands for HTTP and gRPC workers.
+        GroupState::Empty if has_members => "stable",
         GroupState::PreparingRebalance if protocol == STREAMS => NOT_READY,
         GroupState::CompletingRebalance if protocol == STREAMS => "assigning",
         GroupState::Empty => "empty",

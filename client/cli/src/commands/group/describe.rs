@@ -227,7 +227,7 @@ fn described(group: DescribeGroupResponse, names: &Names, lag: Lag) -> Described
     let protocol = super::protocol(group.is_classic, group.protocol.as_deref());
     Described {
         name: group.group,
-        state: super::state(group.state, protocol),
+        state: super::state(group.state, protocol, !group.members.is_empty()),
         protocol,
         epoch: group.epoch,
         coordinator: group.coordinator,

@@ -110,7 +110,7 @@ async fn fetch(admin: &Admin, with_lag: bool) -> Result<(Groups, GroupList), Cli
             lag_records: known.map(|it| it.records),
             lag_ms: known.map(|it| it.age_ms),
             name: group.group,
-            state: super::state(group.state, protocol),
+            state: super::state(group.state, protocol, group.members > 0),
             members: group.members,
             protocol,
         }
