@@ -71,10 +71,8 @@ impl Admin {
         metadata: &MetadataResponse,
         request: DescribeBucketRequest,
     ) -> Result<Backup, AdminError> {
-        let known = self.cluster.metadata();
         let ask = async |id: BrokerId| {
-            let address = known.broker(id).ok_or(ConnectError::UnknownBroker { broker: id })?;
-            self.cluster.ask_at(address, &request, self.deadline()).await
+            self.cluster.read_once(&Target::Broker(id), &request, self.deadline()).await
         };
         let serving = metadata.brokers.iter().filter(|broker| !broker.fenced).map(|it| it.id);
         let (mut responses, mut is_any_silent) = (Vec::new(), false);

@@ -7,6 +7,7 @@ use tidemark_protocol::{
     BrokerId, TopicId,
     messages::{GroupSummary, SummarizeGroupsRequest},
 };
+use tokio::time::Instant;
 
 use super::{Admin, GroupList};
 use crate::{cluster::Target, error::AdminError};
@@ -18,9 +19,11 @@ impl Admin {
         &self,
         topic: Option<TopicId>,
     ) -> Result<(GroupList, BTreeMap<String, GroupSummary>), AdminError> {
-        let (list, listed_by) = self.list_groups_by_broker().await?;
+        let call = &self.begin_call();
+        // A silent broker must leave time for the lag of the other brokers' groups.
+        let (list, listed_by) = call.begin_step(self.timeout / 2).list_groups_by_broker().await?;
         let asked = listed_by.into_iter().map(async |(broker, groups)| {
-            let (call, mut found) = (self.begin_call(), Vec::new());
+            let mut found = Vec::new();
             for groups in groups.chunks(SummarizeGroupsRequest::GROUPS_MAX) {
                 found.extend(call.summarize_at(broker, groups, topic).await);
             }
@@ -35,9 +38,12 @@ impl Admin {
         groups: &[String],
         topic: Option<TopicId>,
     ) -> Vec<(String, GroupSummary)> {
+        // The broker stops waiting for a silent leader early enough for its response to arrive.
+        let wait = self.deadline().saturating_duration_since(Instant::now()) * 3 / 4;
         let mut request = SummarizeGroupsRequest::default();
-        (request.groups, request.topic, request.timeout_ms) =
-            (groups.to_vec(), topic, self.timeout_ms());
+        request.groups = groups.to_vec();
+        request.topic = topic;
+        request.timeout_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let Ok(response) = self.read(&Target::Broker(broker), &request).await else {
             return Vec::new();
         };

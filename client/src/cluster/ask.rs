@@ -15,6 +15,7 @@ use crate::{
 #[derive(Clone, Copy)]
 enum Route<'a> {
     WithRetries(&'a Target, Retry),
+    ReadOnce(&'a Target),
     UntilOneAnswers,
     Address(&'a Arc<str>),
     FirstThatConnects,
@@ -32,6 +33,16 @@ impl Cluster {
         self.send(Route::WithRetries(target, retry), request, deadline)
             .await
             .map(AnyResponse::typed::<R>)
+    }
+
+    /// Sends a read once. Unlike [`Self::ask_at`], it stops waiting for a broker that has been fenced.
+    pub(crate) async fn read_once<R: Request>(
+        &self,
+        target: &Target,
+        request: &R,
+        deadline: Instant,
+    ) -> Result<R::Response, RequestError> {
+        self.send(Route::ReadOnce(target), request, deadline).await.map(AnyResponse::typed::<R>)
     }
 
     /// Asks one broker after the other until one answers, each once.
@@ -75,6 +86,9 @@ impl Cluster {
         match route {
             Route::WithRetries(target, retry) => {
                 Box::pin(self.send_with_retries(target, request, retry, deadline))
+            }
+            Route::ReadOnce(target) => {
+                Box::pin(self.send_to_one(target, request, Retry::Read, deadline))
             }
             Route::UntilOneAnswers => Box::pin(self.send_to_any(request, deadline)),
             Route::Address(address) => Box::pin(self.send_to_address(address, request, deadline)),

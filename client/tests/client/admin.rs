@@ -2,10 +2,10 @@
 
 use std::time::{Duration, Instant};
 
-use tidemark_client::{Admin, Client, protocol::message::Api};
+use tidemark_client::{Admin, Client, ErrorCode, protocol::message::Api};
 use tidemark_fake::{FakeBroker, Fault};
 
-use crate::common::quick;
+use crate::common::{LONG, quick, skip};
 
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Leaves room for a busy machine, and none for a second timeout.
@@ -79,4 +79,28 @@ async fn a_list_is_partial_after_one_timeout_that_includes_the_metadata() {
     for unreachable in [groups.unwrap().unreachable, transactions.unwrap().unreachable] {
         assert_eq!(unreachable.iter().map(|(id, _)| *id).collect::<Vec<_>>(), [2]);
     }
+}
+
+#[tokio::test]
+async fn the_lag_of_groups_has_only_the_time_that_their_list_has_left() {
+    let (brokers, admin) = with_silent_brokers(1).await;
+    brokers[0].list_group("billing");
+    brokers[0].inject(Api::SummarizeGroups, Fault::Delay(LONG));
+    let began = Instant::now();
+    let (list, _) = admin.summarize_groups(None).await.unwrap();
+    assert!(began.elapsed() < LIMIT, "{:?}", began.elapsed());
+    assert_eq!((list.groups.len(), brokers[0].requests(Api::SummarizeGroups)), (1, 1));
+}
+
+#[tokio::test]
+async fn a_backup_is_described_once_a_hung_broker_is_fenced() {
+    let (brokers, admin) = with_silent_brokers(1).await;
+    brokers[0].inject(Api::DescribeBucket, Fault::Refuse(ErrorCode::NotReady));
+    let admin = admin.with_timeout(LONG);
+    let fencing = async {
+        skip(Duration::ZERO, || brokers[0].requests(Api::DescribeBucket) > 0).await;
+        brokers[1].fence(true);
+    };
+    let describing = tokio::time::timeout(LONG / 20, admin.describe_backup(true));
+    tokio::join!(describing, fencing).0.expect("it waits for the fenced broker").unwrap();
 }

@@ -14,7 +14,7 @@ use tidemark_protocol::{
         CommitOffsetsRequest, CommitOffsetsResponse, CommitTransactionalOffsetsRequest,
         CommitTransactionalOffsetsResponse, CommittedOffset, EndTransactionRequest,
         EndTransactionResponse, FetchOffsetsRequest, FetchOffsetsResponse, FetchedOffset,
-        FindCoordinatorResponse, GroupHeartbeatRequest, GroupHeartbeatResponse,
+        FindCoordinatorResponse, GroupHeartbeatRequest, GroupHeartbeatResponse, GroupListing,
         InitProducerIdRequest, InitProducerIdResponse, ListGroupsResponse,
         ListTransactionsResponse, ListedTransaction, OffsetToCommit, ProducerIdentity,
         TransactionStatus, UnavailableTransactions,
@@ -36,6 +36,8 @@ pub(super) struct CoordinatorState {
     pub(super) assigned: Option<Vec<TopicPartition>>,
     /// The partitions that the last heartbeat reported as read.
     pub(super) owned: Vec<TopicPartition>,
+    /// What a list of groups has.
+    pub(super) listed_groups: Vec<GroupListing>,
     /// Grows when a member joins.
     group_epoch: i32,
     /// Offsets committed for groups, in the order of the commits.
@@ -168,8 +170,15 @@ impl BrokerState {
                 head(frame, &Ok(found))
             }
             Api::ListGroups => {
-                let (groups, unavailable, partitions) = (Vec::new(), Vec::new(), Vec::new());
-                head(frame, &Ok(ListGroupsResponse { groups, unavailable, partitions }))
+                let groups = locked(&self.coordinator).listed_groups.clone();
+                head(
+                    frame,
+                    &Ok(ListGroupsResponse {
+                        groups,
+                        unavailable: Vec::new(),
+                        partitions: Vec::new(),
+                    }),
+                )
             }
             Api::CommitTransactionalOffsets => {
                 let request: CommitTransactionalOffsetsRequest = decode(frame)?;

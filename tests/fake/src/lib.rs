@@ -25,7 +25,7 @@ use std::{
 use tidemark_protocol::{
     BrokerId, ErrorCode, Offset, TopicPartition,
     api::Api,
-    messages::{BrokerMetadata, ProducerIdentity},
+    messages::{BrokerMetadata, GroupListing, GroupState, ProducerIdentity},
 };
 use tokio::{net::TcpListener, sync::watch, task::JoinHandle};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -267,6 +267,17 @@ impl FakeBroker {
         let assigned = named.collect();
         drop(topics);
         locked(&self.state.coordinator).assigned = Some(assigned);
+    }
+
+    /// Adds an empty group to those that this broker lists.
+    pub fn list_group(&self, name: &str) {
+        let listing = GroupListing {
+            group: name.to_owned(),
+            state: GroupState::Empty,
+            is_classic: false,
+            members: 0,
+        };
+        locked(&self.state.coordinator).listed_groups.push(listing);
     }
 
     /// The partitions that a group's member reported as its own in its last heartbeat.

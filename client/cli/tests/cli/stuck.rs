@@ -98,3 +98,18 @@ async fn records_come_from_a_named_pipe() {
     assert!(written.unwrap().success() && read.unwrap().success());
     assert_eq!(broker.stored("t", 0).len(), 1);
 }
+
+#[tokio::test]
+async fn the_questions_of_a_topic_list_wait_for_a_hung_broker_together() {
+    let (broker, _client) = with_topic().await;
+    for api in [Api::DescribeLogDirs, Api::ListOffsets, Api::ListOffsets] {
+        broker.inject(api, Fault::Swallow);
+    }
+    let _child = start(&broker, &["topic", "list", "--timeout", "10m"]);
+    let all_asked = async {
+        while broker.requests(Api::DescribeLogDirs) < 1 || broker.requests(Api::ListOffsets) < 2 {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(WAIT_MAX, all_asked).await.expect("each question waits for the one before");
+}

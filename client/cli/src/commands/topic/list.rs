@@ -108,7 +108,6 @@ impl ListedTopic {
 pub(super) async fn run(session: &Session, args: ListArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
     let metadata = admin.metadata(None).await?;
-    let sizes = admin.topic_sizes().await;
     let wanted = |topic: &TopicMetadata| {
         let is_shown = args.internal || !is_internal_topic(&topic.name);
         let is_named = args.patterns.iter().any(|pattern| pattern::matches(pattern, &topic.name));
@@ -116,9 +115,11 @@ pub(super) async fn run(session: &Session, args: ListArgs) -> Result<Exit, CliEr
     };
     let topics: Vec<_> = metadata.topics.into_iter().filter(wanted).collect();
     // Names are listed without asking for anything else.
-    let records = match session.output.format {
-        Format::Name => BTreeMap::new(),
-        _ => records(&admin, &topics).await,
+    let (sizes, records) = if session.output.format == Format::Name {
+        (BTreeMap::new(), BTreeMap::new())
+    } else {
+        // Together, so that a broker that hangs uses up only one timeout.
+        tokio::join!(admin.topic_sizes(), Box::pin(records(&admin, &topics)))
     };
     let topics = topics.into_iter().map(|topic| {
         let size_bytes = sizes.get(&topic.name).copied().unwrap_or(0);
@@ -141,7 +142,7 @@ async fn records(admin: &Admin, topics: &[TopicMetadata]) -> BTreeMap<String, u6
         let questions: Vec<_> = partitions.iter().map(|(name, at)| (*name, *at, spec)).collect();
         admin.list_offsets(&questions).await.unwrap_or_default()
     };
-    let (starts, ends) = (offsets(OffsetSpec::Earliest).await, offsets(OffsetSpec::Latest).await);
+    let (starts, ends) = tokio::join!(offsets(OffsetSpec::Earliest), offsets(OffsetSpec::Latest));
     let mut counted: BTreeMap<String, Option<u64>> = BTreeMap::new();
     for ((name, _), extent) in partitions.iter().zip(starts.into_iter().zip(ends)) {
         let count = match extent {
