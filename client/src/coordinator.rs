@@ -26,6 +26,9 @@ use crate::{
 /// coordinator is looked up again.
 pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A failover takes longer than this, so a coordinator that has responded since then was not replaced unnoticed.
+const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
+
 /// Whether every attempt before the answered one has certainly ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PriorAttempts {
@@ -48,12 +51,24 @@ pub(crate) struct Coordinator {
 struct Location {
     address: Option<Arc<str>>,
     pool: Arc<Pool>,
+    /// When the last request has ended.
+    used_at: Instant,
 }
 
 impl Coordinator {
     pub(crate) fn new(cluster: Arc<Cluster>, kind: CoordinatorKind, key: Arc<str>) -> Self {
         let pool = Arc::new(Pool::new(cluster.config().clone()));
-        Self { cluster, kind, key, location: Mutex::new(Location { address: None, pool }) }
+        let location = Location { address: None, pool, used_at: Instant::now() };
+        Self { cluster, kind, key, location: Mutex::new(location) }
+    }
+
+    /// For a caller without heartbeats: after a pause, the next request looks up the coordinator again, and so
+    /// does not wait for one that has hung and been replaced meanwhile. The connection is kept.
+    pub(crate) fn forget_if_idle(&self) {
+        let mut location = self.lock();
+        if location.used_at.elapsed() > RESPONSE_AGE_MAX {
+            location.address = None;
+        }
     }
 
     pub(crate) fn cluster(&self) -> &Arc<Cluster> {
@@ -88,6 +103,7 @@ impl Coordinator {
                 pool.get(&address, deadline).await?.ask_erased(request, broker_wait, deadline).await
             };
             let answer = asked.await;
+            self.lock().used_at = Instant::now();
             if let Err(error) = &answer
                 && may_have_moved(error)
             {

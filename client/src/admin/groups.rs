@@ -292,7 +292,10 @@ impl Admin {
     pub(super) fn coordinator_of(&self, group: &str) -> Arc<Coordinator> {
         let mut last = self.coordinator.lock().unwrap_or_else(PoisonError::into_inner);
         match &*last {
-            Some(known) if known.key() == group => known.clone(),
+            Some(known) if known.key() == group => {
+                known.forget_if_idle();
+                known.clone()
+            }
             _ => {
                 let new = Arc::new(Coordinator::new(
                     self.cluster.clone(),

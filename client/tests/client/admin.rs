@@ -104,3 +104,17 @@ async fn a_backup_is_described_once_a_hung_broker_is_fenced() {
     let describing = tokio::time::timeout(LONG / 20, admin.describe_backup(true));
     tokio::join!(describing, fencing).0.expect("it waits for the fenced broker").unwrap();
 }
+
+#[tokio::test]
+async fn a_commit_after_a_pause_does_not_wait_for_a_replaced_coordinator() {
+    let first = FakeBroker::start().await.unwrap();
+    let brokers = [first.join().await.unwrap(), first];
+    let admin = Client::connect(quick(&brokers[0])).await.unwrap().admin();
+    admin.commit_offsets("billing", Vec::new()).await.unwrap();
+    let replaced = brokers.iter().find(|broker| broker.requests(Api::CommitOffsets) > 0).unwrap();
+    replaced.pause(true);
+    replaced.fence(true);
+    skip(Duration::from_secs(2), || true).await;
+    // It is shorter than one attempt.
+    admin.with_timeout(LIMIT).commit_offsets("billing", Vec::new()).await.unwrap();
+}
