@@ -298,7 +298,7 @@ pub(super) fn restrictions(
                 && covers(&it, topics)
         })
     };
-    let findings = compare::restrictions(&fences, choice, may_write);
+    let findings = compare::restrictions(&fences, choice, topics, may_write);
     (fences, findings)
 }
 

@@ -6,6 +6,7 @@
 //!    the mirror removes that difference, or it is a write of a user whom the operator has named.
 //! 2. A recent restriction of writes is `RestrictedWrites` until the operator has said whose are reverted.
 //! 3. A named user for whom nothing is reverted has no DENY of writes afterwards, or that is `DeniedWrites`.
+//!    So is a DENY that leaves a reverted restriction without effect. A narrower one is an intended exception.
 
 use std::collections::BTreeSet;
 
@@ -76,6 +77,7 @@ pub(super) fn differences(
 pub(super) fn restrictions(
     fences: &Fences,
     choice: &RestoredWrites,
+    topics: &BTreeSet<&str>,
     may_write: impl Fn(&str) -> bool,
 ) -> Vec<Finding> {
     let change = |rule: &Rule| {
@@ -108,8 +110,11 @@ pub(super) fn restrictions(
         ))
     });
     let is_reverted = |user: &String| fences.reverted.iter().any(|it| it.user == *user);
-    let stops_named = |rule: &Rule| {
-        named.iter().any(|user| [ANY, user.as_str()].contains(&&*rule.user) && !is_reverted(user))
+    let futile = fences.reverted.iter().filter(|rule| is_futile(rule, &fences.denials, topics));
+    let futile: Vec<_> = futile.collect();
+    let stops_named = |denial: &Rule| {
+        named.iter().any(|user| applies_to(denial, user) && !is_reverted(user))
+            || futile.iter().any(|rule| overrides(denial, rule, &covered(rule, topics)))
     };
     let (stopping, denials): (Vec<_>, Vec<_>) =
         fences.denials.iter().partition(|it| stops_named(it));
@@ -125,6 +130,29 @@ pub(super) fn restrictions(
     .into_iter()
     .flatten()
     .collect()
+}
+
+fn applies_to(denial: &Rule, user: &str) -> bool {
+    denial.user == ANY || denial.user == user
+}
+
+/// Whether a DENY stops the writes that a rule is about, in one of these topics.
+fn overrides(denial: &Rule, rule: &Rule, topics: &BTreeSet<&str>) -> bool {
+    let hosts_overlap = denial.host == ANY || denial.host == rule.host;
+    applies_to(denial, &rule.user) && hosts_overlap && covers(denial, topics)
+}
+
+fn covered<'a>(rule: &Rule, topics: &BTreeSet<&'a str>) -> BTreeSet<&'a str> {
+    topics.iter().copied().filter(|topic| covers(rule, &[*topic].into())).collect()
+}
+
+/// Whether the user of a reverted restriction still may write to none of the topics that it covers.
+fn is_futile(reverted: &Rule, denials: &[Rule], topics: &BTreeSet<&str>) -> bool {
+    let is_denied =
+        |topic: &str| denials.iter().any(|denial| overrides(denial, reverted, &[topic].into()));
+    !denials.is_empty()
+        && covers(reverted, topics)
+        && covered(reverted, topics).into_iter().all(is_denied)
 }
 
 #[cfg(test)]
@@ -179,7 +207,9 @@ mod tests {
     #[test]
     fn a_restriction_needs_a_choice_and_a_user_who_may_write_needs_no_warning() {
         let fences = Fences { kept: vec![write(Permission::Allow, "eve")], ..Fences::default() };
-        let judge = |fences, choice| kinds(&restrictions(fences, &choice, |user| user == "shop"));
+        let topics = ["orders"].into();
+        let judge =
+            |fences, choice| kinds(&restrictions(fences, &choice, &topics, |user| user == "shop"));
         let named = |user: &str| RestoredWrites::Users(vec![user.to_owned()]);
         assert_eq!(judge(&fences, RestoredWrites::Ask), [Kind::RestrictedWrites]);
         assert_eq!(judge(&fences, RestoredWrites::Users(Vec::new())), [Kind::Caveat]);
@@ -191,5 +221,26 @@ mod tests {
         assert_eq!(judge(&denied, RestoredWrites::Ask), [Kind::Caveat]);
         let of_all = Fences { denials: vec![write(Permission::Deny, ANY)], ..Fences::default() };
         assert_eq!(judge(&of_all, named("shop")), [Kind::DeniedWrites]);
+    }
+
+    #[test]
+    fn an_older_deny_blocks_if_it_leaves_a_reverted_restriction_without_effect() {
+        let blocks = |allowed: &str, denied: &str| {
+            let rule = |permission, name: &str| Rule {
+                name: name.to_owned(),
+                ..write(permission, "shop")
+            };
+            let fences = Fences {
+                reverted: vec![rule(Permission::Allow, allowed)],
+                denials: vec![rule(Permission::Deny, denied)],
+                ..Fences::default()
+            };
+            let choice = RestoredWrites::Users(vec!["shop".to_owned()]);
+            let findings =
+                restrictions(&fences, &choice, &["orders", "salaries"].into(), |_| false);
+            kinds(&findings).contains(&Kind::DeniedWrites)
+        };
+        assert!(blocks("orders", "orders") && blocks("orders", ANY) && blocks(ANY, ANY));
+        assert!(!blocks("orders", "salaries") && !blocks(ANY, "salaries"));
     }
 }
