@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use tidemark_mirror_core::{Audit, DeletedKeys, Halt, compare::Comparison, kafka::Limit};
 use tidemark_partitions::view::PartitionView;
 use tidemark_protocol::{Failure, Offset, batch::Batch};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
 
 use crate::{
     Mirrors, log, source_failure,
@@ -27,12 +30,14 @@ pub(super) enum Verdict {
     Halted(Halt),
 }
 
-/// `rate`: the mirror's throttle on this broker, in bytes per second.
+/// The mirror's throttle on this broker in bytes per second, which an operator may change at any time.
+pub(super) type Rate = watch::Receiver<Option<u64>>;
+
 pub(crate) async fn run(
     mirrors: &Mirrors,
     view: Arc<PartitionView>,
     audit: Audit,
-    rate: Option<u64>,
+    rate: Rate,
 ) -> Result<Verdict, Failure> {
     let mut sides = Sides::open(mirrors, view).await?;
     let verdict = match audit {
@@ -88,7 +93,7 @@ async fn records(sides: &mut Sides<'_>, last: Option<Offset>) -> Result<Verdict,
 async fn deleted_keys(
     sides: &mut Sides<'_>,
     mut keys: DeletedKeys,
-    rate: Option<u64>,
+    mut rate: Rate,
 ) -> Result<Verdict, Failure> {
     let (mirrors, view) = (sides.mirrors, Arc::clone(&sides.view));
     let end = view.latest_offset()?;
@@ -103,9 +108,7 @@ async fn deleted_keys(
             ours.truncate(whole.max(1));
             source_end = source_end.max(newest);
             let bytes: u64 = theirs.iter().map(|it| it.bytes().len() as u64).sum();
-            if let Some(rate) = rate {
-                sleep(Duration::from_millis(bytes * 1000 / rate)).await;
-            }
+            pay_for(bytes, &mut rate).await;
             (ours, Some(theirs))
         } else {
             await_commit(&view, from).await?;
@@ -124,6 +127,19 @@ async fn deleted_keys(
     Ok(keys.first().map_or(Verdict::KeysChecked(end), |at| Verdict::Halted(Halt::Stale(at))))
 }
 
+/// Waits for as long as these bytes take at the newest rate.
+async fn pay_for(bytes: u64, rate: &mut Rate) {
+    let began = Instant::now();
+    loop {
+        let Some(per_second) = *rate.borrow_and_update() else { return };
+        tokio::select! {
+            biased;
+            () = sleep_until(began + Duration::from_millis(bytes * 1000 / per_second)) => return,
+            Ok(()) = rate.changed() => {}
+        }
+    }
+}
+
 fn overlapping<'a>(all: Option<&'a [Batch]>, batch: &Batch) -> Option<&'a [Batch]> {
     let all =
         &all?[all?.partition_point(|it| it.header.next_offset() <= batch.header.base_offset)..];
@@ -139,4 +155,23 @@ async fn await_commit(view: &PartitionView, offset: Offset) -> Result<(), Failur
         sleep(COMMIT_PAUSE).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_of_the_throttle_applies_to_a_wait_that_has_begun() {
+        for (changed, seconds) in [(Some(1), 1_000), (Some(100), 10), (None, 2)] {
+            let (throttle, mut rate) = watch::channel(Some(2));
+            let began = Instant::now();
+            let changing = async {
+                sleep(Duration::from_secs(2)).await;
+                throttle.send_replace(changed);
+            };
+            tokio::join!(biased; pay_for(1_000, &mut rate), changing);
+            assert_eq!(began.elapsed().as_secs(), seconds, "{changed:?}");
+        }
+    }
 }

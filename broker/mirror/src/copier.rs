@@ -21,6 +21,7 @@ use tidemark_mirror_core::{
     kafka::{FetchSession, SourceCluster},
 };
 use tidemark_protocol::TopicPartition;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
 pub(super) use self::copy::Copy;
@@ -93,7 +94,7 @@ struct Copier<'a> {
     audits: usize,
     links: BTreeMap<i32, Link>,
     /// This broker's share of the throttle in bytes per second, and until when it is used up.
-    rate: Option<u64>,
+    rate: watch::Sender<Option<u64>>,
     paid_at: Instant,
     /// Until when the responses of a trickle have used up their time.
     trickle_at: Option<Instant>,
@@ -121,7 +122,7 @@ pub(crate) async fn run(mirrors: &Mirrors, name: &str) {
         look_at: now + METADATA_PAUSES.1,
         audits: 0,
         links: BTreeMap::new(),
-        rate: None,
+        rate: watch::Sender::new(None),
         paid_at: now,
         trickle_at: None,
         pass_at: now,
@@ -183,7 +184,8 @@ impl Copier<'_> {
         let throttle = self.image.mirror(self.name).and_then(|mirror| mirror.config.throttle);
         let share =
             |rate: u64| u128::from(rate) * copies.len() as u128 / u128::from(partitions.max(1));
-        self.rate = throttle.map(|rate| u64::try_from(share(rate)).unwrap_or(rate).max(1));
+        self.rate
+            .send_replace(throttle.map(|rate| u64::try_from(share(rate)).unwrap_or(rate).max(1)));
     }
 
     /// Starts the jobs that are due.
@@ -209,7 +211,8 @@ impl Copier<'_> {
                 && let Some((ticket, audit)) = copy.begin_auditing(now)
             {
                 self.audits += 1;
-                self.jobs.push(jobs::audit(self.mirrors, ticket, audit, self.rate).boxed());
+                self.jobs
+                    .push(jobs::audit(self.mirrors, ticket, audit, self.rate.subscribe()).boxed());
             }
             if let Some((leader, part)) = self.wanted(copy, now) {
                 let (round, has_waiting) = rounds.entry(leader).or_default();
@@ -282,7 +285,8 @@ impl Copier<'_> {
             return false;
         }
         link.free_at = None;
-        let quarter = self.rate.map_or(u32::MAX, |rate| (rate / 4).try_into().unwrap_or(u32::MAX));
+        let quarter =
+            self.rate.borrow().map_or(u32::MAX, |rate| (rate / 4).try_into().unwrap_or(u32::MAX));
         let round = Round {
             cluster: Arc::clone(&self.cluster),
             broker,
@@ -453,7 +457,8 @@ impl Copier<'_> {
             }
         }
         state.copied_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        if let Some(rate) = self.rate {
+        let rate = *self.rate.borrow();
+        if let Some(rate) = rate {
             // Time that was not used, up to a second, pays for this response.
             let now = Instant::now();
             let unused = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);

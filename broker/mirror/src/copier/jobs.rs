@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Mirrors,
-    audit::{self, Verdict},
+    audit::{self, Rate, Verdict},
     client::Client,
     connection::Connection,
     log,
@@ -46,12 +46,7 @@ pub(super) enum Done {
     Stored,
 }
 
-pub(super) async fn audit(
-    mirrors: &Mirrors,
-    ticket: Ticket,
-    audit: Audit,
-    rate: Option<u64>,
-) -> Event {
+pub(super) async fn audit(mirrors: &Mirrors, ticket: Ticket, audit: Audit, rate: Rate) -> Event {
     let verdict = Box::pin(audit::run(mirrors, Arc::clone(&ticket.view), audit, rate)).await;
     Event::Audited(ticket, verdict)
 }
