@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::{LOGIN_STEP_TIMEOUT, LOGIN_TIMEOUT};
+use crate::limits::{LOGIN_STEP_TIMEOUT, LOGIN_TIMEOUT};
 
 /// Why a connection ended.
 #[derive(Debug, thiserror::Error)]

@@ -36,6 +36,19 @@ pub trait ProtocolHandler: Send {
     /// in the result completes the request.
     fn begin(&mut self, request: Self::Request) -> impl Future<Output = Started> + Send;
 
+    fn is_produce(&self, request: &Self::Request) -> bool {
+        self.order(request) == Order::Produce
+    }
+
+    /// Whether the last produce request had batches that must reach a file before their acknowledgement, and so
+    /// cannot stay in the write cache.
+    fn has_written_through(&self) -> bool {
+        false
+    }
+
+    /// Says whether the requests that begin from now on may touch files on the current thread.
+    fn set_may_block(&mut self, _may_block: bool) {}
+
     /// Called with the timings of responses that are about to be sent.
     fn sends(&self, _timings: &[Timing]) {}
 

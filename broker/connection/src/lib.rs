@@ -14,6 +14,8 @@ mod closed;
 mod handler;
 mod in_flight;
 mod intake;
+mod limits;
+mod producer_thread;
 mod read_buffer;
 mod send_queue;
 mod stream;
@@ -24,7 +26,6 @@ use std::{future::Future, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::BytesMut;
 use tidemark_runtime::{
-    config::NodeConfig,
     memory::{Lease, Memory},
     metrics::Timing,
 };
@@ -39,6 +40,8 @@ use self::{
     handler::Unanswered,
     in_flight::{Answered, InFlight},
     intake::Intake,
+    limits::{READER_FRAME_BYTES_MAX, UNAUTHENTICATED_FRAME_BYTES_MAX, Unauthenticated},
+    producer_thread::Placement,
     read_buffer::ReadBuffer,
     send_queue::SendQueue,
     ticks::Ticks,
@@ -47,6 +50,8 @@ use self::{
 pub use self::{
     closed::Closed,
     handler::{FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started},
+    limits::{LOGIN_STEP_TIMEOUT, Limits},
+    producer_thread::ProducerThreads,
     read_buffer::BufferPool,
     stream::{Stream, TlsSession},
 };
@@ -67,73 +72,9 @@ const REQUEST_OVERHEAD_BYTES: usize = 512;
 const DRAIN_TICKS_MAX: u32 = 2;
 /// Size of the length prefix that precedes each frame, in both protocols.
 const LENGTH_FIELD_BYTES: usize = 4;
-/// Largest frame from a client that must authenticate first. SASL messages fit, tokens included.
-const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 64 << 10;
-/// Largest frame from an anonymous client with read-only ACLs: a fetch of some 20,000 partitions.
-const READER_FRAME_BYTES_MAX: usize = 1 << 20;
-/// Maximum in-flight requests from a client that must authenticate first.
-const UNAUTHENTICATED_REQUESTS_MAX: usize = 4;
-/// How long such a client may take for each step of its login. Java's consumer takes one step in each poll.
-pub const LOGIN_STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take for all of them.
-const LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
 /// How long a client has to read an authentication failure and disconnect. Some clients lose a
 /// response that is immediately followed by a close: kafka-python would never report the reason.
 const REFUSAL_READ_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// Resource limits of one connection.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    /// The socket is not read while this many requests are in flight.
-    pub(crate) requests_max: usize,
-    /// The socket is not read while in-flight requests and unsent responses hold this many bytes. A
-    /// single request may exceed it.
-    pub(crate) memory_bytes_max: usize,
-    /// The connection is closed if the peer accepts none of the pending bytes for this long, while others
-    /// need its memory.
-    pub send_timeout: Duration,
-    /// A connection that makes no progress for this long is closed.
-    pub idle_timeout: Duration,
-}
-
-/// An unauthenticated peer. Tighter limits apply if it is required to authenticate.
-struct Unauthenticated {
-    /// When `access` last changed.
-    since: Instant,
-    /// When it last sent a request after that.
-    step_at: Instant,
-    access: AnonymousAccess,
-}
-
-impl Unauthenticated {
-    fn new(access: AnonymousAccess) -> Self {
-        Self { since: Instant::now(), step_at: Instant::now(), access }
-    }
-
-    fn is_overdue(&self) -> bool {
-        self.step_at.elapsed() >= LOGIN_STEP_TIMEOUT || self.since.elapsed() >= LOGIN_TIMEOUT
-    }
-}
-
-impl Limits {
-    pub fn of(config: &NodeConfig) -> Self {
-        Self {
-            requests_max: config.max_connection_requests as usize,
-            memory_bytes_max: usize::try_from(config.connection_memory_bytes).unwrap_or(usize::MAX),
-            send_timeout: config.send_timeout,
-            idle_timeout: config.idle_timeout,
-        }
-    }
-
-    /// The tighter limits for a client that must authenticate first.
-    fn before_authentication(self) -> Self {
-        Self {
-            requests_max: self.requests_max.min(UNAUTHENTICATED_REQUESTS_MAX),
-            memory_bytes_max: self.memory_bytes_max.min(UNAUTHENTICATED_FRAME_BYTES_MAX),
-            ..self
-        }
-    }
-}
 
 /// A connection after its handshake.
 pub struct Connection<D: ProtocolHandler> {
@@ -163,6 +104,7 @@ pub struct Connection<D: ProtocolHandler> {
     ticks: Ticks,
     /// No request starts before this time, because the client has exceeded its quota.
     paused_until: Option<Instant>,
+    placement: Placement,
 }
 
 impl<D: ProtocolHandler> Connection<D> {
@@ -198,6 +140,7 @@ impl<D: ProtocolHandler> Connection<D> {
             slot: None,
             ticks: Ticks::start(limits),
             paused_until: None,
+            placement: Placement::default(),
         }
     }
 
@@ -214,21 +157,25 @@ impl<D: ProtocolHandler> Connection<D> {
         tokio::pin!(stop);
         loop {
             if let Err(closed) = self.turn(stop.as_mut()).await {
-                if let Closed::LoginRefused = closed {
-                    // The connection closes whether or not this times out.
-                    let _in_time = timeout(REFUSAL_READ_TIMEOUT, self.peer_closes()).await;
-                }
-                if let Closed::NeverReads | Closed::SlowResponse = closed {
-                    self.stream.discard_unsent();
-                } else {
-                    self.stream.end();
-                }
-                if matches!(closed, Closed::Stopping) && self.handler.resets_at_stop() {
-                    self.stream.reset();
-                }
-                return closed;
+                return self.close(closed).await;
             }
         }
+    }
+
+    async fn close(&mut self, closed: Closed) -> Closed {
+        if let Closed::LoginRefused = closed {
+            // The connection closes whether or not this times out.
+            let _in_time = timeout(REFUSAL_READ_TIMEOUT, self.peer_closes()).await;
+        }
+        if let Closed::NeverReads | Closed::SlowResponse = closed {
+            self.stream.discard_unsent();
+        } else {
+            self.stream.end();
+        }
+        if matches!(closed, Closed::Stopping) && self.handler.resets_at_stop() {
+            self.stream.reset();
+        }
+        closed
     }
 
     /// Discards incoming bytes until the peer disconnects.
@@ -256,7 +203,7 @@ impl<D: ProtocolHandler> Connection<D> {
             self.undecoded |=
                 self.intake.make_room(&mut self.buffer, may_borrow, &self.handler, &self.memory);
         }
-        if self.can_begin() {
+        if self.can_begin() || self.placement.is_returning() && self.in_flight.is_empty() {
             // Collecting responses has unblocked a request that was already read: it made room, or
             // completed the requests ahead of it.
             return Ok(());
@@ -350,6 +297,7 @@ impl<D: ProtocolHandler> Connection<D> {
             if self.has_to_log_in() { self.limits.before_authentication() } else { self.limits };
         matches!(self.draining, None | Some(Closed::ByPeer))
             && self.paused_until.is_none()
+            && !self.placement.is_returning()
             && self.in_flight.len() < limits.requests_max
             && self.in_flight_bytes + self.send_queue.len_bytes() < limits.memory_bytes_max
             && self.send_queue.len_bytes() < SEND_QUEUE_BYTES_MAX
@@ -372,7 +320,11 @@ impl<D: ProtocolHandler> Connection<D> {
                 return Ok(());
             };
             let order = self.handler.order(&request);
-            if !self.unanswered.admits(order) {
+            let is_produce = self.handler.is_produce(&request);
+            if !is_produce {
+                self.placement.start_over();
+            }
+            if !self.unanswered.admits(order) || self.placement.is_returning() {
                 self.waiting = Some(request);
                 return Ok(());
             }
@@ -382,6 +334,11 @@ impl<D: ProtocolHandler> Connection<D> {
                 peer.step_at = Instant::now();
             }
             let started = self.handler.begin(request).await;
+            if is_produce && self.handler.has_written_through() {
+                self.placement.count_write();
+            } else {
+                self.placement.start_over();
+            }
             let leases = self.intake.take_leases();
             if let Started::Reply { held_bytes, pending } = started {
                 let (held_bytes, pending) = holding(held_bytes, pending, leases);
@@ -521,6 +478,7 @@ impl<D: ProtocolHandler> Connection<D> {
     fn tick(&mut self) -> Result<(), Closed> {
         self.look_at_rules();
         self.handler.tick();
+        self.placement.tick();
         if self.has_to_log_in()
             && self.unauthenticated.as_ref().is_some_and(Unauthenticated::is_overdue)
         {

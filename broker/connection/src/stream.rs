@@ -19,6 +19,7 @@ use tokio::{
         TcpStream,
         tcp::{ReadHalf, WriteHalf},
     },
+    runtime::Handle,
 };
 use tokio_util::io::poll_read_buf;
 
@@ -47,6 +48,19 @@ impl Stream {
             Self::Tls(session) => Some(session.socket().into()),
             Self::Simulated(_) => None,
         }
+    }
+
+    /// Has `runtime` watch the socket, through a new descriptor. Returns the old one.
+    pub(super) fn move_to(&mut self, runtime: &Handle) -> io::Result<std::net::TcpStream> {
+        let socket = match self {
+            Self::Plain(socket) => socket,
+            Self::Tls(session) => session.socket_mut(),
+            Self::Simulated(_) => return Err(io::ErrorKind::Unsupported.into()),
+        };
+        let _entered = runtime.enter();
+        let moved = TcpStream::from_std(SockRef::from(&*socket).try_clone()?.into())?;
+        let old = std::mem::replace(socket, moved).into_std();
+        Ok(old.expect("a registered socket can be deregistered"))
     }
 
     /// Makes the kernel discard unsent bytes instead of retrying.

@@ -38,11 +38,11 @@ use std::{
 use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use tidemark_connection::{
-    Closed, Connection, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started,
+    Closed, Connection, FramingError, Inspection, Order, Pending, ProducerThreads, ProtocolHandler,
+    Reply, Started,
 };
 use tidemark_controller::{Image, Topic};
 use tidemark_mirror::Mirrors;
-use tidemark_partitions::refusals::Refusals;
 use tidemark_protocol::{
     TopicId, TopicPartition,
     kafka::{
@@ -53,7 +53,10 @@ use tidemark_protocol::{
 };
 use tidemark_runtime::metrics::{Protocol, Timing};
 use tidemark_security::access::{AnonymousAccess, Caller, ConnectionSlot, Identity};
-use tidemark_service::{Guarded, HIDDEN, broker::Broker, fetch::Redirects, throttle::Reservation};
+use tidemark_service::{
+    Guarded, HIDDEN, broker::Broker, fetch::Redirects, produce::ProduceSession,
+    throttle::Reservation,
+};
 
 use self::{
     admin::{
@@ -102,7 +105,7 @@ pub struct KafkaHandler {
     reservation: Option<Reservation>,
     fetch_session: fetch::SessionSlot,
     redirects: Redirects,
-    refusals: Arc<Refusals>,
+    produce_session: ProduceSession,
     share_sessions: share::session::Sessions,
 }
 
@@ -121,9 +124,10 @@ struct Context {
 /// compiles the request path, and not the caller's.
 pub fn serve(
     connection: Connection<KafkaHandler>,
-    stop: BoxFuture<'_, Closed>,
-) -> BoxFuture<'_, Closed> {
-    Box::pin(connection.run(stop))
+    threads: ProducerThreads,
+    stop: BoxFuture<'static, Closed>,
+) -> BoxFuture<'static, Closed> {
+    Box::pin(connection.run_with(threads, stop))
 }
 
 impl KafkaHandler {
@@ -150,7 +154,7 @@ impl KafkaHandler {
             reservation: None,
             fetch_session: fetch::SessionSlot::default(),
             redirects: Redirects::default(),
-            refusals: Refusals::new(Protocol::Kafka),
+            produce_session: ProduceSession::new(Protocol::Kafka),
             share_sessions: share::session::Sessions::default(),
         }
     }
@@ -378,6 +382,14 @@ impl ProtocolHandler for KafkaHandler {
 
     fn sends(&self, timings: &[Timing]) {
         self.broker.metrics.requests().sent(timings, self.broker.clock.now());
+    }
+
+    fn has_written_through(&self) -> bool {
+        self.produce_session.has_written_through()
+    }
+
+    fn set_may_block(&mut self, may_block: bool) {
+        self.produce_session.set_may_block(may_block);
     }
 
     fn knows_peer(&mut self) -> bool {

@@ -73,7 +73,8 @@ pub(super) async fn begin(handler: &mut KafkaHandler, request: Request) -> Start
         received_at: replier.received_at,
         partition_data,
     };
-    let mut producing = produce::begin(&handler.broker, image, produce, &handler.refusals).await;
+    let mut producing =
+        produce::begin(&handler.broker, image, produce, &mut handler.produce_session).await;
     let pending = async move {
         let mut outcomes = producing.outcomes().await;
         let pause = charge.settle(&context.broker, &outcomes);

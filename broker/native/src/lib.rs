@@ -29,11 +29,11 @@ use bytes::BytesMut;
 use futures_util::future::BoxFuture;
 use tidemark_cluster::copies::Process;
 use tidemark_connection::{
-    Closed, Connection, FramingError, Inspection, Order, Pending, ProtocolHandler, Reply, Started,
+    Closed, Connection, FramingError, Inspection, Order, Pending, ProducerThreads, ProtocolHandler,
+    Reply, Started,
 };
 use tidemark_controller::FeatureLevel;
 use tidemark_mirror::Mirrors;
-use tidemark_partitions::refusals::Refusals;
 use tidemark_protocol::{
     api::Api,
     frame::{FRAME_BYTES_MIN, Frame, FrameDecoder, FrameKind},
@@ -45,7 +45,7 @@ use tidemark_security::{
     login::Session,
     quotas::Admitted,
 };
-use tidemark_service::{Guarded, broker::Broker, throttle::Reservation};
+use tidemark_service::{Guarded, broker::Broker, produce::ProduceSession, throttle::Reservation};
 use tokio::sync::{mpsc, oneshot};
 
 pub use self::handshake::{HandshakeError, exchange_prefaces};
@@ -67,7 +67,7 @@ pub struct NativeHandler {
     /// in flight bounds this map.
     cancellable: HashMap<u32, oneshot::Sender<()>>,
     pushes: mpsc::Sender<Reply>,
-    refusals: Arc<Refusals>,
+    produce_session: ProduceSession,
     /// The replication stream, if the peer is a follower of this broker.
     stream: Option<replicate::Stream>,
     /// The connection to another broker, if all frames are forwarded there.
@@ -106,9 +106,10 @@ impl Drop for NativeHandler {
 /// compiles the request path, and not the caller's.
 pub fn serve(
     connection: Connection<NativeHandler>,
-    stop: BoxFuture<'_, Closed>,
-) -> BoxFuture<'_, Closed> {
-    Box::pin(connection.run(stop))
+    threads: ProducerThreads,
+    stop: BoxFuture<'static, Closed>,
+) -> BoxFuture<'static, Closed> {
+    Box::pin(connection.run_with(threads, stop))
 }
 
 impl NativeHandler {
@@ -129,7 +130,7 @@ impl NativeHandler {
             decoder: FrameDecoder::new(max_frame_bytes),
             cancellable: HashMap::new(),
             pushes,
-            refusals: Refusals::new(Protocol::Native),
+            produce_session: ProduceSession::new(Protocol::Native),
             stream: None,
             relay: None,
             is_introduced: false,
@@ -242,6 +243,18 @@ impl ProtocolHandler for NativeHandler {
 
     fn sends(&self, timings: &[Timing]) {
         self.broker.metrics.requests().sent(timings, self.broker.clock.now());
+    }
+
+    fn is_produce(&self, frame: &Frame) -> bool {
+        frame.api == Api::Produce.number() && self.relay.is_none()
+    }
+
+    fn has_written_through(&self) -> bool {
+        self.produce_session.has_written_through()
+    }
+
+    fn set_may_block(&mut self, may_block: bool) {
+        self.produce_session.set_may_block(may_block);
     }
 
     fn knows_peer(&mut self) -> bool {

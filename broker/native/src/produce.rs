@@ -37,7 +37,7 @@ pub(super) async fn begin(handler: &mut NativeHandler, frame: Frame, replier: Re
     };
     let (broker, image) = (handler.broker.clone(), handler.broker.image());
     let charge = ProduceCharge::new(&broker, &image, "", held_bytes, reservation);
-    let mut producing = produce::begin(&broker, image, produce, &handler.refusals).await;
+    let mut producing = produce::begin(&broker, image, produce, &mut handler.produce_session).await;
     let pending = async move {
         let outcomes = producing.outcomes().await;
         let pause = charge.settle(&broker, &outcomes);

@@ -62,7 +62,7 @@ pub use self::snapshot::{ReplicaFingerprint, ReplicaSnapshot};
 pub use self::{
     closing::Closed,
     command::Command,
-    executor::{SHARDS_PER_THREAD, serve},
+    executor::{SHARDS_PER_THREAD, Thread, serve},
     full_brokers::FullBrokers,
     handle::{ShardBatch, ShardHandle, owner},
     handover::HandoverTerms,
@@ -147,8 +147,8 @@ pub struct ShardConfig {
 #[derive(Debug)]
 struct ShardContext {
     clock: Clock,
-    /// Whether the shard's own thread is running it. A combiner must not touch a file.
-    may_block: bool,
+    /// The thread that is running the shard.
+    thread: Thread,
     /// When this wake began, or last wrote a producer's batches. The requests of a group share this reading of the clock.
     now: Instant,
     /// The time of this wake, monotonic and wall.
@@ -233,7 +233,7 @@ impl Shard {
         let next_background_flush = now + config.flush_interval;
         let context = ShardContext {
             clock,
-            may_block: false,
+            thread: Thread::Network,
             now,
             now_ms: 0,
             wall_ms: 0,
@@ -428,7 +428,7 @@ impl Shard {
             // A flush of an earlier log of this partition says nothing about this one.
             return;
         }
-        if !self.context.may_block && partition.log.has_obsolete_marker() {
+        if !self.context.thread.may_block() && partition.log.has_obsolete_marker() {
             return self.deferred_flushes.push(flushed);
         }
         let succeeded = flushed.outcome.is_ok();

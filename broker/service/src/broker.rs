@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use tidemark_connection::BufferPool;
+use tidemark_connection::{BufferPool, ProducerThreads};
 use tidemark_node::{
     Node, balancer::BalancerStatus, coordinators::Coordinators, lag::LagWatch, queues::Queues,
     registry::Registry, replicas::Sessions,
@@ -43,6 +43,7 @@ pub struct Broker {
     pub logins: Arc<Logins>,
     pub slots: ConnectionSlots,
     pub read_buffers: BufferPool,
+    pub producer_threads: ProducerThreads,
     /// The source of fetch session ids.
     pub fetch_sessions_created: AtomicU32,
 }

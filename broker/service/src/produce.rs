@@ -9,10 +9,10 @@ use std::{
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tidemark_cluster::presence::leaders_decided;
-use tidemark_controller::{Image, settings::SchemaRules};
+use tidemark_controller::{Image, TopicDurability, settings::SchemaRules};
 use tidemark_partitions::{
     refusals::{Received, Refusals, TopicHash},
-    shard::{self, Batches, Command, Outcomes, ProduceOutcome, Replies, Reply, ShardBatch},
+    shard::{self, Batches, Command, Outcomes, ProduceOutcome, Replies, Reply, ShardBatch, Thread},
     view::{PartitionView, unknown_partition},
 };
 use tidemark_protocol::{
@@ -55,6 +55,30 @@ pub struct Produce {
     /// The timeout starts here, or at the end of a wait for leadership.
     pub received_at: Instant,
     pub partition_data: PerPartition<PartitionData>,
+}
+
+/// What a connection keeps between its produce requests.
+pub struct ProduceSession {
+    refusals: Arc<Refusals>,
+    thread: Thread,
+    has_written_through: bool,
+}
+
+impl ProduceSession {
+    pub fn new(protocol: Protocol) -> Self {
+        let refusals = Refusals::new(protocol);
+        Self { refusals, thread: Thread::Network, has_written_through: false }
+    }
+
+    /// Whether the last request had batches that the write cache may not hold.
+    pub fn has_written_through(&self) -> bool {
+        self.has_written_through
+    }
+
+    /// Says whether the connection has a thread of its own.
+    pub fn set_may_block(&mut self, may_block: bool) {
+        self.thread = if may_block { Thread::Producer } else { Thread::Network };
+    }
 }
 
 /// The outcome for one partition.
@@ -147,9 +171,10 @@ pub async fn begin(
     broker: &Guarded,
     mut image: Arc<Image>,
     produce: Produce,
-    refusals: &Arc<Refusals>,
+    session: &mut ProduceSession,
 ) -> Producing {
     broker.activity().needs_leaders();
+    let refusals = &session.refusals;
     let mut queued_at = produce.received_at;
     let led = produce.partition_data.iter().map(|data| broker.partitions.led(data.partition));
     let led: PerPartition<_> = led.collect();
@@ -162,7 +187,7 @@ pub async fn begin(
     let (transactional_id, protocol) = (produce.transactional_id, produce.protocol);
     let producer = Producer { transactional_id: transactional_id.as_ref(), protocol };
     let mut begun = PerPartition::with_capacity(produce.partition_data.len());
-    let mut work = ShardBatch::default();
+    let mut work = ShardBatch::on(session.thread);
     let (request_replies, replies) = Replies::new(produce.partition_data.len());
     let request_bytes = produce.partition_data.iter().map(|data| data.batches.len()).sum();
     let mut expansion = Expansion::inline(&broker.memory, request_bytes);
@@ -216,7 +241,16 @@ pub async fn begin(
         };
         begun.push((id, queued));
     }
+    session.has_written_through = begun.iter().any(|(id, submitted)| {
+        matches!(submitted, Submitted::Queued { .. }) && writes_through(&image, *id, produce.acks)
+    });
     Producing { partitions: begun, work, replies }
+}
+
+/// Whether the partition acknowledges such a request before the flush that would make cached batches safe.
+fn writes_through(image: &Image, id: TopicPartition, acks: Acks) -> bool {
+    let durability = || image.topic_by_id(id.topic_id).map(|topic| topic.config.durability);
+    acks != Acks::All || durability() == Some(TopicDurability::Memory)
 }
 
 /// Waits for a pending leadership change to this broker, which a client may have learned of from

@@ -4,7 +4,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use tidemark_bucket::Bucket;
 use tidemark_cluster::controller::{LOCAL_CONNECTION, Runner};
-use tidemark_connection::BufferPool;
+use tidemark_connection::{BufferPool, ProducerThreads};
 use tidemark_controller::IncarnationId;
 use tidemark_coordinator::{GroupCoordinator, RegistryCoordinator, TransactionCoordinator};
 use tidemark_mirror::Mirrors;
@@ -273,7 +273,9 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
     let (slots, read_buffers) =
         (ConnectionSlots::default(), BufferPool::new(Arc::clone(&node.memory)));
     let registry = Arc::new(Registry::new(Arc::clone(&coordinators)));
+    let network_threads = node.config.network_threads as usize;
     let broker = Broker {
+        producer_threads: ProducerThreads::new(node.tasks.clone(), network_threads),
         registry,
         queues: Arc::new(Queues::new(Arc::clone(&node), Arc::clone(&coordinators))),
         node,

@@ -247,9 +247,11 @@ pub(crate) async fn serve_requests(
 ) {
     let caller = Caller { local_address, peer_ip: peer.ip(), identity };
     let (limits, pool) = (Limits::of(&broker.config), broker.read_buffers.clone());
-    let stop = Box::pin(async {
+    let threads = broker.producer_threads.clone();
+    let stopping = Arc::clone(broker);
+    let stop = Box::pin(async move {
         leave.started().await;
-        stopped(broker)
+        stopped(&stopping)
     });
     let (pushes_in, pushes_out) = mpsc::channel(PUSHES_QUEUED_MAX);
     let is_encrypted = matches!(stream, Stream::Tls(_));
@@ -261,7 +263,7 @@ pub(crate) async fn serve_requests(
             handler.is_encrypted = is_encrypted;
             let activity = Arc::clone(handler.broker.activity());
             let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
-            let serving = tidemark_native::serve(connection.with_slot(slot), stop);
+            let serving = tidemark_native::serve(connection.with_slot(slot), threads, stop);
             or_dismissed(broker, &activity, serving).await
         }
         Protocol::Kafka if let Admitted::NodesOnly(excess) = admitted => {
@@ -275,7 +277,7 @@ pub(crate) async fn serve_requests(
             handler.broker.activity().needs_leaders();
             let activity = Arc::clone(handler.broker.activity());
             let connection = Connection::new(stream, received, handler, pushes_out, limits, pool);
-            let serving = tidemark_kafka::serve(connection.with_slot(slot), stop);
+            let serving = tidemark_kafka::serve(connection.with_slot(slot), threads, stop);
             or_dismissed(broker, &activity, serving).await
         }
     };

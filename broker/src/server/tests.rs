@@ -20,6 +20,7 @@ mod memory;
 mod nodes;
 mod order;
 mod page_cache;
+mod producer_threads;
 mod quotas;
 mod repair;
 mod replicas;

@@ -39,6 +39,10 @@ impl TlsSession {
         &self.socket
     }
 
+    pub(super) fn socket_mut(&mut self) -> &mut TcpStream {
+        &mut self.socket
+    }
+
     pub(crate) fn owes_bytes(&self) -> bool {
         self.session.wants_write()
     }

@@ -21,7 +21,7 @@ pub(super) fn run(
     let id = partition.view.id;
     for effect in effects.drain(..) {
         assert!(
-            context.may_block || !blocks(&effect, partition),
+            context.thread.may_block() || !blocks(&effect, partition),
             "{effect:?} of {id} is for the shard's own thread"
         );
         match effect {

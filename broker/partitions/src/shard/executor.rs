@@ -33,6 +33,24 @@ use super::{AppendRequest, Command, Shard};
 /// combiner copies batches from another core's cache, and their connection needs a second buffer.
 pub const SHARDS_PER_THREAD: usize = 4;
 
+/// The kinds of threads that run a shard.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Thread {
+    /// A combiner that must not touch a file.
+    #[default]
+    Network,
+    /// A combiner that serves only one producer's connection, and so may write its batches to files.
+    Producer,
+    /// The shard's own thread.
+    Shard,
+}
+
+impl Thread {
+    pub(super) fn may_block(self) -> bool {
+        self != Self::Network
+    }
+}
+
 pub(crate) type ShardExecutor = protocol::Executor<Shard>;
 pub(crate) type PendingWork = protocol::PendingWork<Shard>;
 
@@ -85,7 +103,8 @@ impl Shard {
     /// Whether the current thread has to leave the command to the shard's own.
     pub(super) fn must_defer(&self, command: &Command) -> bool {
         match command {
-            _ if self.context.may_block => false,
+            _ if self.context.thread == Thread::Shard => false,
+            command if self.context.thread == Thread::Producer => !command.is_combinable(),
             Command::Produce(request) => self.appends_may_block(slice::from_ref(request)),
             Command::LeaderAnswer(answer) => {
                 let partition = self.partitions.get(&answer.partition());

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use tidemark_protocol::{ErrorCode, Failure, TopicPartition};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{Command, PendingWork, ReplicaPort, ShardExecutor};
+use super::{Command, PendingWork, ReplicaPort, Shard, ShardExecutor, Thread};
 use crate::flusher::Flusher;
 
 /// Sends commands to a shard. Cheap to clone.
@@ -91,9 +91,15 @@ pub struct ShardBatch {
     pending: SmallVec<(usize, PendingWork), 1>,
     /// Known from the first command on.
     outputs: Option<Arc<Outputs>>,
+    thread: Thread,
 }
 
 impl ShardBatch {
+    /// A batch that is going to be dropped on such a thread.
+    pub fn on(thread: Thread) -> Self {
+        Self { pending: SmallVec::new(), outputs: None, thread }
+    }
+
     /// Queues a command that the sender may handle itself. Waits for room in the mailbox.
     pub async fn add(&mut self, shard: &ShardHandle, command: Command) -> Result<(), Failure> {
         assert!(command.is_combinable(), "{command:?} is for the shard's own thread");
@@ -112,7 +118,9 @@ impl Drop for ShardBatch {
     fn drop(&mut self) {
         let Some(outputs) = &self.outputs else { return };
         let _plug = outputs.plug();
-        self.pending.iter().for_each(|(_, work)| work.combine());
+        let pass =
+            if self.thread.may_block() { Shard::combine_for_producer } else { Shard::combine };
+        self.pending.iter().for_each(|(_, work)| work.combine(pass));
         self.pending.clear();
     }
 }

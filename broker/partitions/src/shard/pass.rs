@@ -1,13 +1,13 @@
 //! One pass of a shard over what has arrived. How much it may do depends on the thread that makes it.
 
-use super::{COMMANDS_PER_WAKE_MAX, Command, Shard};
+use super::{COMMANDS_PER_WAKE_MAX, Command, Shard, Thread};
 use crate::flusher::Completion;
 
 impl Shard {
     /// Handles what has arrived and the expired timers, on the shard's own thread. Returns whether
     /// the shard continues.
     pub fn wake(&mut self) -> bool {
-        self.context.may_block = true;
+        self.context.thread = Thread::Shard;
         self.handle_arrived();
         if self.closing.is_some() {
             return !self.end_if_flushed();
@@ -21,7 +21,7 @@ impl Shard {
     /// and closing may too, and are left to [`Self::wake`].
     pub fn combine(&mut self) {
         if self.closing.is_none() {
-            self.context.may_block = false;
+            self.context.thread = Thread::Network;
             self.handle_arrived();
             self.queue_flushes();
             self.report_backlog();
@@ -31,7 +31,16 @@ impl Shard {
     /// Like [`Self::combine`], on the commit thread, which also makes the hand-over.
     pub(crate) fn combine_for_commit(&mut self) {
         if self.closing.is_none() {
-            self.context.may_block = false;
+            self.context.thread = Thread::Network;
+            self.handle_arrived();
+            self.begin_flushes();
+        }
+    }
+
+    /// Like [`Self::combine`], on a producer's own thread, which also writes to segments.
+    pub(crate) fn combine_for_producer(&mut self) {
+        if self.closing.is_none() {
+            self.context.thread = Thread::Producer;
             self.handle_arrived();
             self.begin_flushes();
         }
@@ -58,7 +67,7 @@ impl Shard {
                 Command::Produce(first) => {
                     let group = self.take_group(first, COMMANDS_PER_WAKE_MAX - handled);
                     handled += group.len() - 1;
-                    if !self.context.may_block && self.appends_may_block(&group) {
+                    if !self.context.thread.may_block() && self.appends_may_block(&group) {
                         return self.defer(group.into_iter().map(Command::Produce));
                     }
                     self.produce_group(group);

@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tidemark_node::queues::letters;
-use tidemark_partitions::refusals::{Refusals, TopicHash};
+use tidemark_partitions::refusals::TopicHash;
 use tidemark_protocol::{
     ErrorCode, Failure, TopicPartition,
     messages::{Acks, Durability, ProducePartition, ProduceRequest},
@@ -62,8 +62,8 @@ async fn produce(
                 batches,
             }]),
         };
-        let refusals = Refusals::new(Protocol::Native);
-        let mut producing = produce::begin(&broker, image, request, &refusals).await;
+        let mut session = produce::ProduceSession::new(Protocol::Native);
+        let mut producing = produce::begin(&broker, image, request, &mut session).await;
         producing.outcomes().await.pop().map(|outcome| outcome.result.map(drop))
     } else {
         let batch_bytes = u32::try_from(batches.len()).expect("a batch is far below 4 GiB");

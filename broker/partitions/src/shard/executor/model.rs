@@ -138,7 +138,7 @@ fn send(executor: &Arc<Executor<Shard>>, slot: &AtomicBool, kind: Kind) {
     slot.store(true, Ordering::Release);
     match kind {
         Kind::Enqueued => drop(executor.combine_later()),
-        Kind::EnqueuedAndBlocking => executor.combine_later().combine(),
+        Kind::EnqueuedAndBlocking => executor.combine_later().combine(Work::combine),
         Kind::Blocking => executor.wake_thread(),
         Kind::Combinable | Kind::FoundBlocking | Kind::Timed => {
             executor.try_combine();

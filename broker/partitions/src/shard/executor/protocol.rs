@@ -90,18 +90,18 @@ impl<W: Work> fmt::Debug for PendingWork<W> {
 }
 
 impl<W: Work> PendingWork<W> {
-    /// Runs the shard now, but leaves waking its thread to the drop. A thread that has several shards is
+    /// Runs the shard now with `pass`, but leaves waking its thread to the drop. A thread that has several shards is
     /// then woken once.
-    pub(crate) fn combine(&self) {
+    pub(crate) fn combine(&self, pass: fn(&mut W)) {
         if self.0.is_work_published() {
-            self.0.combine(W::combine);
+            self.0.combine(pass);
         }
     }
 }
 
 impl<W: Work> Drop for PendingWork<W> {
     fn drop(&mut self) {
-        self.combine();
+        self.combine(W::combine);
         self.0.unpark_if_requested();
     }
 }

@@ -191,6 +191,10 @@ impl Node {
         assert_eq!(self.disk.operations(), before, "a combiner blocks: {last:?}");
     }
 
+    pub(super) fn combine_for_producer(&mut self) {
+        self.shard.combine_for_producer();
+    }
+
     /// Does everything there is to do, flushes included.
     pub(super) fn work(&mut self) {
         loop {
