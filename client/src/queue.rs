@@ -68,6 +68,10 @@ pub struct QueueConfig {
     /// Whether each call renews a member that stands for all such queues of the same topic. The group
     /// cannot be deleted until its session has ended.
     pub is_shared_member: bool,
+    /// Whether a report of [deleted jobs](Queue::take_deleted_jobs) is confirmed only by the next call, so that
+    /// another worker gets it if this one crashes before then. The partition delivers nothing until a worker has
+    /// confirmed the report. Default: the call that gets the report logs and confirms it.
+    pub confirms_gaps_in_next_call: bool,
 }
 
 impl QueueConfig {
@@ -79,6 +83,7 @@ impl QueueConfig {
             lock_duration: None,
             max_bytes: 4 << 20,
             is_shared_member: false,
+            confirms_gaps_in_next_call: false,
         }
     }
 

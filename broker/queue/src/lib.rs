@@ -16,7 +16,9 @@ pub mod scan;
 pub mod settings;
 mod unfinished;
 
-pub use queue::{Acquisition, Counters, Demand, Failed, KEPT_SPANS_MAX, Queue, Ticket, Write};
+pub use queue::{
+    Acquisition, Counters, Demand, Failed, GapConfirmation, KEPT_SPANS_MAX, Queue, Ticket, Write,
+};
 pub use settings::Settings;
 use tidemark_protocol::TimestampMs;
 

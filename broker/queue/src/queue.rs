@@ -30,6 +30,7 @@ use tidemark_protocol::{
 pub use self::{
     delivery::{Acquisition, Demand},
     failures::Failed,
+    gap::GapConfirmation,
     inspect::Counters,
     kept::KEPT_SPANS_MAX,
 };

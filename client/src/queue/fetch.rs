@@ -60,6 +60,7 @@ impl Shared {
     ) -> Fetch {
         let mut request = self.request(routes, max_records);
         (request.max_bytes, request.lock_ms) = (self.config.max_bytes, self.config.lock_ms());
+        request.confirmed_gaps = Some(self.gaps.confirmations(routes, broker));
         let (began, has_response) = (Instant::now(), Arc::new(AtomicBool::new(false)));
         let (queue, routes) = (Arc::clone(self), Arc::clone(routes));
         let (at, responded) = (Arc::clone(address), Arc::clone(&has_response));
@@ -70,6 +71,7 @@ impl Shared {
             if response.metadata_index > routes.metadata_index {
                 queue.receiver.distrust_routes();
             }
+            queue.gaps.confirmed(request.confirmed_gaps.as_deref().unwrap_or_default());
             for gap in &response.gaps {
                 if let Some(topic) = routes.topics.get(&gap.partition.topic_id) {
                     queue.gaps.add(&topic.name, *gap);

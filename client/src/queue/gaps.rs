@@ -5,10 +5,10 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tidemark_protocol::{Offset, PartitionIndex, messages::QueueGap};
+use tidemark_protocol::{BrokerId, Offset, PartitionIndex, TopicPartition, messages::QueueGap};
 use tokio::sync::watch;
 
-use super::Queue;
+use super::{Queue, receive::Routes};
 
 /// Records that retention or a trim has deleted while they were waiting for a delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,28 +22,67 @@ pub struct DeletedJobs {
     pub log_start_offset: Offset,
 }
 
-type ByPartition = BTreeMap<(Arc<str>, PartitionIndex), DeletedJobs>;
-
-/// What leaders have reported, and the application has not taken yet.
+/// What leaders have reported. A leader repeats a gap until a worker confirms it in a fetch.
 #[derive(Debug, Default)]
 pub(super) struct Gaps {
-    by_partition: Mutex<ByPartition>,
-    /// Whether one has arrived since a call last returned. A leader reports a gap only once, so no call
-    /// waits meanwhile. Older gaps end no wait, because an application need not take them.
+    state: Mutex<State>,
+    /// Whether one has arrived since a call last returned, in which case no call waits. Older gaps end no
+    /// wait, because an application need not take them.
     has_news: watch::Sender<bool>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// What the application has not taken yet.
+    untaken: BTreeMap<(Arc<str>, PartitionIndex), DeletedJobs>,
+    /// The last report for each partition, until its leader has the confirmation.
+    unconfirmed: BTreeMap<TopicPartition, Report>,
+}
+
+#[derive(Debug)]
+struct Report {
+    gap: QueueGap,
+    /// A report that has reached only an abandoned fetch must not be confirmed.
+    is_confirmable: bool,
 }
 
 impl Gaps {
     pub(super) fn add(&self, topic: &Arc<str>, gap: QueueGap) {
+        let mut state = self.lock();
+        if state.unconfirmed.get(&gap.partition).is_some_and(|report| report.gap == gap) {
+            return;
+        }
+        state.unconfirmed.insert(gap.partition, Report { gap, is_confirmable: false });
         let QueueGap { records, log_start_offset, .. } = gap;
         let partition = gap.partition.partition;
         tracing::warn!(%topic, partition, records, "jobs were deleted before their delivery");
-        let mut gaps = self.lock();
         let key = (Arc::clone(topic), partition);
-        let records = records.saturating_add(gaps.get(&key).map_or(0, |earlier| earlier.records));
+        let earlier = state.untaken.get(&key).map_or(0, |earlier| earlier.records);
+        let records = records.saturating_add(earlier);
         let topic = Arc::clone(topic);
-        gaps.insert(key, DeletedJobs { topic, partition, records, log_start_offset });
+        state.untaken.insert(key, DeletedJobs { topic, partition, records, log_start_offset });
         self.has_news.send_replace(true);
+    }
+
+    /// Lets the next fetches confirm all reports so far.
+    pub(super) fn allow_confirmation(&self) {
+        self.lock().unconfirmed.values_mut().for_each(|report| report.is_confirmable = true);
+    }
+
+    /// The gaps that a fetch from this broker confirms.
+    pub(super) fn confirmations(&self, routes: &Routes, broker: BrokerId) -> Vec<QueueGap> {
+        let is_led_by_broker = |id: TopicPartition| {
+            let topic = routes.topics.get(&id.topic_id);
+            topic.and_then(|topic| topic.leaders().nth(id.partition as usize)) == Some(Some(broker))
+        };
+        let state = self.lock();
+        let confirmable = state.unconfirmed.values().filter(|report| report.is_confirmable);
+        confirmable.map(|report| report.gap).filter(|gap| is_led_by_broker(gap.partition)).collect()
+    }
+
+    /// Forgets the reports whose confirmations a leader has answered.
+    pub(super) fn confirmed(&self, gaps: &[QueueGap]) {
+        self.lock().unconfirmed.retain(|_, report| !gaps.contains(&report.gap));
     }
 
     pub(super) fn has_news(&self) -> bool {
@@ -57,17 +96,18 @@ impl Gaps {
 
     pub(super) fn clear_news(&self) {
         self.has_news.send_replace(false);
+        self.allow_confirmation();
     }
 
-    fn lock(&self) -> MutexGuard<'_, ByPartition> {
-        self.by_partition.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Queue {
-    /// The deleted jobs that [`Self::receive`] has learned of since the last call. A leader tells only
-    /// one worker of the group, the next that asks for records.
+    /// The deleted jobs that [`Self::receive`] has learned of since the last call. A leader tells the
+    /// workers that ask for records until one has confirmed the report, so several may learn of the same jobs.
     pub fn take_deleted_jobs(&self) -> Vec<DeletedJobs> {
-        std::mem::take(&mut *self.0.gaps.lock()).into_values().collect()
+        std::mem::take(&mut self.0.gaps.lock().untaken).into_values().collect()
     }
 }

@@ -199,11 +199,22 @@ impl Shared {
             return Ok(Vec::new());
         }
         let deadline = Instant::now() + max_wait.min(WAIT_MAX);
+        let mut batches = self.call(max_records, deadline).await?;
+        if batches.is_empty() && self.gaps.has_news() && !self.config.confirms_gaps_in_next_call {
+            // The partition delivers nothing until then, and this may be the queue's only call.
+            self.gaps.allow_confirmation();
+            batches = self.call(max_records, Instant::now()).await?;
+        }
+        self.gaps.clear_news();
+        Ok(batches)
+    }
+
+    async fn call(self: &Arc<Self>, max_records: u32, deadline: Instant) -> Fetched {
         let mut call =
             Call { max_records, has_response: false, last_error: None, fetches: Vec::new() };
         let fetched = self.collect(&mut call, deadline).await;
         call.fetches.into_iter().for_each(|fetch| self.abandon(fetch));
-        fetched.inspect(|_| self.gaps.clear_news())
+        fetched
     }
 
     async fn collect(self: &Arc<Self>, call: &mut Call, deadline: Instant) -> Fetched {

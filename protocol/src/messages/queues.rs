@@ -59,12 +59,24 @@ pub struct QueueFetchRequest {
     pub lock_ms: Option<u32>,
     /// Shown as the holder of the records. May be empty.
     pub member: String,
+    /// The gaps that the worker has been told of since its last request to this broker. With a list, even an
+    /// empty one, a gap is reported until a worker confirms it, and its partition delivers nothing meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub confirmed_gaps: Option<Vec<QueueGap>>,
 }
 
 impl QueueFetchRequest {
     pub fn new(group: String, topics: Vec<TopicId>, max_records: u32) -> Self {
-        let (max_bytes, member) = (u32::MAX, String::new());
-        Self { group, topics, max_records, max_bytes, max_wait_ms: 0, lock_ms: None, member }
+        Self {
+            group,
+            topics,
+            max_records,
+            max_bytes: u32::MAX,
+            max_wait_ms: 0,
+            lock_ms: None,
+            member: String::new(),
+            confirmed_gaps: None,
+        }
     }
 }
 
@@ -81,7 +93,7 @@ pub struct QueueFetchResponse {
     pub needs_heartbeat: bool,
     /// The broker's position in the metadata log. When it grows, leaders may have changed.
     pub metadata_index: u64,
-    /// Each is reported once, to the next request that asks for records.
+    /// Only a request that asks for records gets them. Without `confirmed_gaps`, each is reported once.
     #[serde(default)]
     pub gaps: Vec<QueueGap>,
 }

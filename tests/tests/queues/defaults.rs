@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
-use tidemark_client::{Client, ProducerRecord, TransactionalConfig};
+use tidemark_client::{Client, ProducerRecord, QueueConfig, TransactionalConfig};
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, ClusterConfig},
@@ -192,6 +192,29 @@ fn a_long_poll_ends_at_a_gap() -> Result<()> {
         assert!(began.elapsed().as_secs() < 20, "the gateway has held the gap back");
         let deleted = json!([{"partition": 0, "records": 2, "log_start_offset": 3}]);
         assert_eq!(serde_json::from_str::<Value>(&reply.body)?["deleted"], deleted);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_gap_is_named_by_the_next_worker_if_the_first_ends_without_confirming_it() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&words("topic create jobs -p 1"));
+        cli.pipe(&["produce", "jobs"], b"0\n1\n2\n3\n").exits(0);
+        cli.done(&words("consume jobs --queue mailer -n 1"));
+        cli.done(&words("topic trim jobs --before 3 --yes"));
+        cluster.ask(async |_| {
+            let mut config = QueueConfig::new("mailer", ["jobs"]);
+            config.confirms_gaps_in_next_call = true;
+            let queue = Client::connect(cluster.client_config()).await?.queue(config);
+            queue.receive(1, Duration::from_secs(30)).await?;
+            assert_eq!(queue.take_deleted_jobs()[0].records, 2);
+            Ok(())
+        })?;
+        let ran = cli.run(&words("consume jobs --queue mailer -e"));
+        assert_eq!(ran.exits(7).says(&["2 records", "jobs/0", "deleted"]).text(), "3\n");
+        cli.done(&words("consume jobs --queue mailer -e")).says_nothing();
         Ok(())
     })
 }

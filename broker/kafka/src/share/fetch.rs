@@ -246,6 +246,7 @@ async fn respond(
         settings: &settings,
         partitions: &partitions,
         demand: Demand::new(member.holder, limits.records.into(), settings.lock_ms),
+        confirmed_gaps: None,
         max_bytes: throttle.limit(limits.bytes) as usize,
         limits_records: limits.is_strict,
         max_wait,

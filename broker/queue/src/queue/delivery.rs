@@ -8,7 +8,7 @@ use tidemark_protocol::{
     queue::{Acknowledgement, setting},
 };
 
-use super::{Queue, RESERVE_RECORDS};
+use super::{GapConfirmation, Queue, RESERVE_RECORDS};
 use crate::{
     Holder, Now,
     unfinished::{Entry, Span, State},
@@ -25,11 +25,12 @@ pub struct Demand {
     pub lock_ms: u64,
     /// Whether the response has no records of other partitions yet.
     pub is_first: bool,
+    pub gap: GapConfirmation,
 }
 
 impl Demand {
     pub fn new(holder: Holder, records_max: u64, lock_ms: u64) -> Self {
-        Self { holder, records_max, lock_ms, is_first: true }
+        Self { holder, records_max, lock_ms, is_first: true, gap: GapConfirmation::Unsupported }
     }
 }
 
@@ -40,8 +41,7 @@ pub struct Acquisition {
     pub ranges: Vec<AcquiredRange>,
     /// Whether the records have failed so often that nothing else may be in their response.
     pub is_isolated: bool,
-    /// Records that the log has deleted before their delivery. They are finished now, so the worker must
-    /// be told.
+    /// Records that the log has deleted before their delivery. The worker must be told.
     pub deleted_records: u64,
 }
 
@@ -60,11 +60,12 @@ impl Queue {
         self.settings.locks_max.min(reserve).saturating_sub(self.unfinished.counts().acquired)
     }
 
-    /// Reports the gap, and locks available records, lowest offsets first.
+    /// Reports the gap. Once that is finished, locks available records, lowest offsets first.
     pub fn acquire(&mut self, now: Now, demand: Demand) -> Acquisition {
         let mut acquisition =
-            Acquisition { deleted_records: self.close_gap(), ..Acquisition::default() };
-        let mut room = if self.can_lock() { demand.records_max.min(self.free_locks()) } else { 0 };
+            Acquisition { deleted_records: self.report_gap(demand.gap), ..Acquisition::default() };
+        let may_lock = self.can_lock() && !self.has_gap();
+        let mut room = if may_lock { demand.records_max.min(self.free_locks()) } else { 0 };
         while room > 0
             && let Some((offsets, entry)) = self.unfinished.first_available()
         {

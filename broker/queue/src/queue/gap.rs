@@ -1,7 +1,8 @@
 //! The gap: records that the log has deleted while they waited for a delivery.
 //!
-//! Invariant: they stay unfinished, or beyond the frontier, until an acquisition reports them. The gap is
-//! thus derived from the stored state and the log start, and every later leader finds it again.
+//! Invariant: they stay unfinished, or beyond the frontier, until a worker confirms the gap, or one that
+//! cannot confirm is told of it. The gap is thus derived from the stored state and the log start, and every
+//! later leader finds it again.
 
 use std::ops::Range;
 
@@ -9,6 +10,17 @@ use tidemark_protocol::Offset;
 
 use super::Queue;
 use crate::unfinished::{Entry, Span};
+
+/// What a fetch says about the gap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GapConfirmation {
+    /// The worker's protocol has no confirmation, so the report finishes the gap.
+    Unsupported,
+    /// The worker will confirm a report in a later fetch.
+    Pending,
+    /// The worker has been told of this many records below this offset.
+    Given { records: u64, log_start_offset: Offset },
+}
 
 impl Queue {
     /// Notes where the log begins. Deleted records that are parked or kept are finished, because no worker
@@ -37,8 +49,27 @@ impl Queue {
         deleted.filter(|(_, entry)| entry.state.awaits_delivery())
     }
 
+    /// Returns the number of deleted records of which the worker has to be told.
+    ///
+    /// A confirmation also finishes what the gap has gained since its report. Otherwise a worker that asks
+    /// less often than retention deletes would never get a record.
+    pub(super) fn report_gap(&mut self, confirmation: GapConfirmation) -> u64 {
+        let start = self.scanned_gap().next().map_or(self.frontier, |(offsets, _)| offsets.start);
+        match confirmation {
+            GapConfirmation::Unsupported => self.close_gap(),
+            GapConfirmation::Given { records, log_start_offset } if start < log_start_offset => {
+                self.close_gap().saturating_sub(records)
+            }
+            // The confirmation is of an earlier gap, which another worker has confirmed already.
+            GapConfirmation::Given { .. } | GapConfirmation::Pending => {
+                let scanned = self.scanned_gap().map(|(offsets, _)| offsets.end - offsets.start);
+                scanned.sum::<u64>() + self.log_start_offset.saturating_sub(self.frontier)
+            }
+        }
+    }
+
     /// Finishes the records of the gap, and returns their number.
-    pub(super) fn close_gap(&mut self) -> u64 {
+    fn close_gap(&mut self) -> u64 {
         let mut records = self.log_start_offset.saturating_sub(self.frontier);
         self.counters.expired += records;
         self.pass(self.log_start_offset);

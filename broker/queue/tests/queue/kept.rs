@@ -8,9 +8,9 @@ use tidemark_protocol::{
     },
     queue::setting,
 };
-use tidemark_queue::{KEPT_SPANS_MAX, Queue};
+use tidemark_queue::{Demand, GapConfirmation, KEPT_SPANS_MAX, Queue};
 
-use crate::rig::{PARTITION, Rig};
+use crate::rig::{LOCK_MS, PARTITION, Rig};
 
 /// Works until nothing is available.
 fn work(rig: &mut Rig, outcome_of: impl Fn(Offset) -> QueueOutcome) {
@@ -141,4 +141,32 @@ fn every_new_leader_finds_a_gap_until_a_worker_is_told() {
         assert_eq!((rig.reported, rig.stored()), (5, (7, Vec::new())));
         rig.queue = rig.reopened();
     }
+}
+
+/// Returns how many deleted records a worker is told of, and how many ranges it gets.
+fn fetch(rig: &mut Rig, log_start: Offset, gap: GapConfirmation) -> (u64, usize) {
+    rig.queue.set_log_start(log_start);
+    rig.settle();
+    let acquired = rig.queue.acquire(rig.now, Demand { gap, ..Demand::new(1, 1, LOCK_MS) });
+    rig.settle();
+    (acquired.deleted_records, acquired.ranges.len())
+}
+
+#[test]
+fn a_gap_is_reported_until_a_worker_confirms_it() {
+    let mut rig = Rig::new(&[]);
+    rig.append([(None, None); 10]);
+    for _ in 0..2 {
+        assert_eq!(fetch(&mut rig, 3, GapConfirmation::Pending), (3, 0));
+        rig.queue = rig.reopened();
+    }
+    let confirmation = GapConfirmation::Given { records: 3, log_start_offset: 3 };
+    assert_eq!(fetch(&mut rig, 4, confirmation).0, 1, "the gap has grown since its report");
+    rig.queue = rig.reopened();
+    for _ in 0..2 {
+        assert_eq!(fetch(&mut rig, 6, confirmation), (2, 0), "a later gap is not confirmed");
+    }
+    let confirmation = GapConfirmation::Given { records: 2, log_start_offset: 6 };
+    assert_eq!(fetch(&mut rig, 6, confirmation).0, 0);
+    assert_eq!(fetch(&mut rig, 6, GapConfirmation::Pending).1, 1);
 }

@@ -1,6 +1,10 @@
 //! Acquires records for a member of a share group, and waits if there are none.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use tidemark_controller::Image;
 use tidemark_node::queues::{
@@ -14,7 +18,7 @@ use tidemark_protocol::{
     messages::{AcquiredPartition, Operation, QueueFetchRequest, QueueFetchResponse, QueueGap},
     queue::lease,
 };
-use tidemark_queue::{Demand, Settings};
+use tidemark_queue::{Demand, GapConfirmation, Settings};
 use tidemark_runtime::metrics::Protocol;
 use tidemark_storage::disk::FileSlice;
 use tokio::time::{Instant, sleep_until};
@@ -41,6 +45,8 @@ pub struct Fetch<'a> {
     pub partitions: &'a [TopicPartition],
     /// Without records, the fetch only waits until one is available.
     pub demand: Demand,
+    /// See [`QueueFetchRequest::confirmed_gaps`].
+    pub confirmed_gaps: Option<&'a BTreeMap<TopicPartition, QueueGap>>,
     pub max_bytes: usize,
     /// Otherwise the response may have more records, up to the end of a batch.
     pub limits_records: bool,
@@ -63,7 +69,7 @@ pub struct Fetched {
     pub failures: Vec<(TopicPartition, Failure)>,
     /// Partitions in which the group has no start.
     pub unstarted: BTreeSet<TopicPartition>,
-    /// No other fetch learns of them. Kafka's protocol has no field for them.
+    /// Kafka's protocol has no field for them.
     gaps: Vec<QueueGap>,
     is_ready: bool,
 }
@@ -151,10 +157,15 @@ impl Fetch<'_> {
                     continue;
                 }
             };
+            demand.gap = self.gap_confirmation(id);
             let (readiness, acquired) = queue.acquire((demand.records_max > 0).then_some(demand));
             if acquired.deleted_records > 0 {
                 let log_start_offset = queue.view.log_start_offset();
-                fetched.gaps.push(QueueGap::new(id, acquired.deleted_records, log_start_offset));
+                let gap = QueueGap::new(id, acquired.deleted_records, log_start_offset);
+                // Each attempt finds an unconfirmed gap again.
+                if !fetched.gaps.contains(&gap) {
+                    fetched.gaps.push(gap);
+                }
             }
             match readiness {
                 Readiness::Unstarted => _ = fetched.unstarted.insert(id),
@@ -184,6 +195,16 @@ impl Fetch<'_> {
             }
         }
         idle
+    }
+
+    fn gap_confirmation(self, id: TopicPartition) -> GapConfirmation {
+        match self.confirmed_gaps.map(|gaps| gaps.get(&id)) {
+            None => GapConfirmation::Unsupported,
+            Some(None) => GapConfirmation::Pending,
+            Some(Some(&QueueGap { records, log_start_offset, .. })) => {
+                GapConfirmation::Given { records, log_start_offset }
+            }
+        }
     }
 
     /// `None`: this broker is the leader, but has no queue yet.
@@ -239,12 +260,16 @@ pub async fn fetch(
     let first = usize::try_from(random >> 32).unwrap_or(0).checked_rem(partitions.len());
     partitions.rotate_left(first.unwrap_or(0));
     let (holder, lock_ms) = (lease(&request.member, random), lock_ms(&settings, request.lock_ms)?);
+    let confirmed_gaps = request.confirmed_gaps.as_ref();
+    let confirmed_gaps =
+        confirmed_gaps.map(|gaps| gaps.iter().map(|gap| (gap.partition, *gap)).collect());
     let fetch = Fetch {
         broker,
         group,
         settings: &settings,
         partitions: &partitions,
         demand: Demand::new(holder, request.max_records.into(), lock_ms),
+        confirmed_gaps: confirmed_gaps.as_ref(),
         max_bytes: throttle.limit(request.max_bytes) as usize,
         limits_records: true,
         max_wait: timeout(request.max_wait_ms),

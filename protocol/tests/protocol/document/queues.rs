@@ -25,7 +25,9 @@ fn workers(all: &mut Vec<Sample>) {
     part(all, &range);
     part(all, &QueuePolicy::default());
     part(all, &fetched.partitions[0]);
-    api(all, &QueueFetchRequest::new(group(), vec![TOPIC], 10), fetched);
+    let mut fetch = QueueFetchRequest::new(group(), vec![TOPIC], 10);
+    fetch.confirmed_gaps = Some(Vec::new());
+    api(all, &fetch, fetched);
     let outcome = RecordOutcome::new(PARTITION, 41, 7, QueueOutcome::Accept);
     let mut acknowledged = QueueAcknowledgeResponse::default();
     acknowledged.records.push(Ok(()));

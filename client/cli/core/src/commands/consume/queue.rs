@@ -155,6 +155,7 @@ impl<'a> Worker<'a> {
         client.check_advertised().await?;
         let mut config = QueueConfig::new(group, names);
         (config.starts_at_end, config.lock_duration) = (starts_at_end, args.queue.lock);
+        config.confirms_gaps_in_next_call = true;
         let (queue, pace) = (client.queue(config), Pace::new(args.rate));
         Ok(Self {
             args,
