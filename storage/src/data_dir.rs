@@ -184,6 +184,8 @@ struct CheckpointFile {
     /// Logs that were forgotten since [`DataDir::begin_checkpoints`]. The checkpoints that are
     /// written next may still have them.
     forgotten: BTreeSet<TopicPartition>,
+    /// Deleted logs that the file may still list, because the disk has refused to replace it.
+    stale: BTreeSet<TopicPartition>,
     /// The content of the file is certain to survive a power loss. Not known at the start: the last
     /// process may have stopped during a write.
     is_durable: bool,
@@ -456,7 +458,9 @@ impl<D: Disk> DataDir<D> {
         let mut file = self.checkpoint_file();
         let is_kept = |log: &&(TopicPartition, Checkpoint)| !file.forgotten.contains(&log.0);
         let kept: Vec<_> = logs.iter().filter(is_kept).collect();
-        self.replace_checkpoints(&mut file, &state_file::encode(Kind::Checkpoint, &kept))
+        self.replace_checkpoints(&mut file, &state_file::encode(Kind::Checkpoint, &kept))?;
+        file.stale.clear();
+        Ok(())
     }
 
     /// Removes logs from the checkpoint file, durably. Must be called before their directories are
@@ -465,6 +469,22 @@ impl<D: Disk> DataDir<D> {
     pub fn forget_checkpoints(&self, logs: &[TopicPartition]) -> Result<(), DiskError> {
         let mut file = self.checkpoint_file();
         file.forgotten.extend(logs);
+        file.stale.extend(logs);
+        self.remove_forgotten(&mut file)?;
+        for log in logs {
+            file.stale.remove(log);
+        }
+        Ok(())
+    }
+
+    /// Repeats [`Self::forget_checkpoints`] if that has failed for this partition. It must succeed before the
+    /// partition gets a new log.
+    pub fn finish_forgetting(&self, log: TopicPartition) -> Result<(), DiskError> {
+        let is_stale = self.checkpoint_file().stale.contains(&log);
+        if is_stale { self.forget_checkpoints(&[log]) } else { Ok(()) }
+    }
+
+    fn remove_forgotten(&self, file: &mut CheckpointFile) -> Result<(), DiskError> {
         let path = self.root.join(CHECKPOINT_FILE);
         let stored: Option<Vec<(TopicPartition, Checkpoint)>> =
             state_file::read_cache(&self.disk, &path, Kind::Checkpoint, CHECKPOINT_BYTES_MAX);
@@ -480,7 +500,7 @@ impl<D: Disk> DataDir<D> {
         if kept.len() == before && file.is_durable {
             return Ok(());
         }
-        self.replace_checkpoints(&mut file, &state_file::encode(Kind::Checkpoint, &kept))
+        self.replace_checkpoints(file, &state_file::encode(Kind::Checkpoint, &kept))
     }
 
     fn replace_checkpoints(

@@ -159,7 +159,7 @@ impl LogDirs {
         }
         let forgotten = data_dir.forget_checkpoints(logs);
         if let Err(error) = &forgotten {
-            // Nothing is lost: at worst a new log in that place counts as damaged after a crash.
+            // A new log in that place waits for `DataDir::finish_forgetting`.
             tracing::warn!(%error, "the checkpoint file lists deleted logs");
         }
         forgotten.is_ok()

@@ -125,9 +125,12 @@ impl Logs<'_> {
         // Metadata that gives a role is that of this run: newer than everything before it.
         let stray = if opening.assignment.is_some() { Stray::MoveAside } else { Stray::Keep };
         let reports = self.partitions.transaction_reports.clone();
+        let data_dir = Arc::clone(self.data_dir);
         let open = move || {
             let topic = &opening.placed.topic;
-            let log = dirs.open(topic, id, checkpoint.as_ref(), stray, now_ms);
+            let forgotten = data_dir.finish_forgetting(id).map_err(OpenError::from);
+            let log =
+                forgotten.and_then(|()| dirs.open(topic, id, checkpoint.as_ref(), stray, now_ms));
             if log.as_ref().is_ok_and(|(log, _)| log.reader().is_incomplete()) {
                 reports.add(id);
             }

@@ -11,6 +11,7 @@ use tidemark_protocol::{
 };
 use tidemark_storage::{
     Checkpoints, DataDirIdentity, LockedDataDir, ReadOutcome, Residency, disk::SimDisk,
+    testing::Faults,
 };
 
 use super::*;
@@ -195,16 +196,35 @@ fn what_could_not_be_forgotten_is_forgotten_once_there_is_room() {
     write(&mut log, &BEFORE).unwrap();
     flush(&mut log).unwrap();
     checkpoint(&data_dir, &log).unwrap();
-    let full = |capacity_bytes| tidemark_storage::testing::Faults {
-        capacity_bytes,
-        ..tidemark_storage::testing::Faults::default()
-    };
+    let full = |capacity_bytes| Faults { capacity_bytes, ..Faults::default() };
     disk.set_faults(full(Some(disk.used_bytes())));
     assert!(!LogDirs::forget(&data_dir, &[ID]));
     dirs.delete(log).unwrap();
     assert!(LogDirs::forget(&data_dir, &[ID]));
     drop(data_dir);
     disk.power_loss();
+    assert!(found(&disk).is_empty());
+}
+
+#[test]
+fn a_partition_returns_only_once_the_checkpoint_of_its_earlier_log_is_gone() {
+    let disk = SimDisk::new(1);
+    let (data_dir, dirs, _) = start(&disk).unwrap();
+    let (mut log, _) = dirs.open(&topic(), ID, None, Stray::MoveAside, 1000).unwrap();
+    write(&mut log, &BEFORE).unwrap();
+    flush(&mut log).unwrap();
+    checkpoint(&data_dir, &log).unwrap();
+    let limit = |capacity_bytes| disk.set_faults(Faults { capacity_bytes, ..Faults::default() });
+    limit(Some(0));
+    assert!(!LogDirs::forget(&data_dir, &[ID]));
+    dirs.delete(log).unwrap();
+    assert!(!LogDirs::forget(&data_dir, &[ID]));
+    data_dir.finish_forgetting(ID).unwrap_err();
+
+    limit(None);
+    data_dir.finish_forgetting(ID).unwrap();
+    drop((dirs.open(&topic(), ID, None, Stray::MoveAside, 2000).unwrap(), data_dir));
+    disk.crash();
     assert!(found(&disk).is_empty());
 }
 
