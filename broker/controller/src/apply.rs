@@ -11,7 +11,7 @@ use tidemark_protocol::{
 use crate::{
     definitions::PRODUCER_IDS_END,
     feature_level::FeatureLevel,
-    image::{Broker, Image, Partition, Topic},
+    image::{Broker, Image, Partition, ReplacedSettings, Topic},
     old_data,
     record::{PartitionChange, Record},
     settings::{MIN_INSYNC_REPLICAS, TopicConfig},
@@ -210,6 +210,7 @@ impl Image {
             config: parse(index, settings, &given)?,
             given,
             partitions: Vec::new(),
+            replaced: ReplacedSettings::default(),
         };
         self.topics.insert(id, Arc::new(topic));
         self.names.insert(name, id);
@@ -229,7 +230,8 @@ impl Image {
         });
         topic.config = parse(index, settings, &given)?;
         topic.minimum = settings.get(MIN_INSYNC_REPLICAS).cloned();
-        topic.given = given;
+        topic.replaced =
+            ReplacedSettings(Some((index, std::mem::replace(&mut topic.given, given))));
         self.update_config(id).map_err(rejected(index))
     }
 

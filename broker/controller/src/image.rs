@@ -87,7 +87,21 @@ pub struct Topic {
     pub config: TopicConfig,
     /// By index, without gaps.
     pub partitions: Vec<Arc<Partition>>,
+    pub replaced: ReplacedSettings,
 }
+
+/// The index of the last change of a topic's own settings, and the settings before it. Only a node that has
+/// applied that entry knows them: they are in no snapshot, and take no part in comparisons.
+#[derive(Clone, Debug, Default)]
+pub struct ReplacedSettings(pub(crate) Option<(u64, TopicSettings)>);
+
+impl PartialEq for ReplacedSettings {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for ReplacedSettings {}
 
 /// The replicas and the leader of one partition. See `docs/design/elections.md`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

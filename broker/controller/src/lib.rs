@@ -52,7 +52,7 @@ pub use definitions::{CLUSTER_PARTITIONS_MAX, IncarnationId, Listeners, REPLICAS
 pub use feature_level::FeatureLevel;
 pub use group_settings::ChangeGroupSettings;
 pub use image::{
-    Broker, Image, Partition, Topic,
+    Broker, Image, Partition, ReplacedSettings, Topic,
     mirrors::{CopiedAccess, Mirror, MirrorPhase, MirroredTopic},
     tiering::Tiering,
     topic_defaults::TopicDefaults,

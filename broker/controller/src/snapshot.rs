@@ -25,7 +25,7 @@ use crate::{
     definitions::{CLUSTER_PARTITIONS_MAX, Listeners},
     feature_level::FeatureLevel,
     image::{
-        Broker, Image, Partition, Topic,
+        Broker, Image, Partition, ReplacedSettings, Topic,
         mirrors::{CopiedUsers, History},
         tiering::Tiering,
         topic_defaults::TopicDefaults,
@@ -284,6 +284,7 @@ impl<'a> SnapshotTopic<'a> {
             id,
             name: (*self.name).into(),
             minimum: settings.get(MIN_INSYNC_REPLICAS).cloned(),
+            replaced: ReplacedSettings::default(),
             given,
             config,
             partitions: partitions.collect(),

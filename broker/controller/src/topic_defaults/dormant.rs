@@ -143,6 +143,28 @@ impl Image {
         });
         unchanged.collect()
     }
+
+    /// The values that somebody has set from `checked_index` on, and that pinning or unpinning has then replaced.
+    /// A controller of 0.5.0 has no compare-and-set, so the broker has to set them again.
+    pub fn overwritten_by_pins(
+        &self,
+        pinned: &[PinnedSettings],
+        checked_index: u64,
+    ) -> Vec<PinnedSettings> {
+        let overwritten =
+            pinned.iter().filter_map(|PinnedSettings { topic: name, values: pins }| {
+                let topic = self.topic(name)?;
+                let (index, replaced) = topic.replaced.0.as_ref()?;
+                let mut values = replaced.clone();
+                values.retain(|setting, chosen| {
+                    let Some(pin) = pins.get(setting) else { return false };
+                    chosen != pin && topic.given.get(setting).is_none_or(|own| own == pin)
+                });
+                (*index >= checked_index && !values.is_empty())
+                    .then(|| PinnedSettings { topic: name.clone(), values })
+            });
+        overwritten.collect()
+    }
 }
 
 /// Whether a change of a default can refuse or change writes. `None` is the built-in value.

@@ -114,15 +114,27 @@ pub(super) async fn alter_topics(
     change: fn(&PinnedSettings) -> Command,
 ) -> Result<(), Failure> {
     for some in topics.chunks(CHANGES_IN_FLIGHT) {
-        let some = node.image().unchanged_pins(some);
-        let changes: Vec<_> =
-            some.iter().map(|it| node.control.command(change(it), ATTEMPT_TIMEOUT)).collect();
-        let mut failures = join_all(changes).await.into_iter().filter_map(Result::err);
-        if let Some(failure) = failures.find(|it| it.code != ErrorCode::UnknownTopicOrPartition) {
-            return Err(failure);
-        }
+        let checked = node.image();
+        let unchanged = checked.unchanged_pins(some);
+        let outcome = submit_all(node, unchanged.iter().map(change).collect()).await;
+        // Some changes may have taken effect despite a failure.
+        let overwritten = node.image().overwritten_by_pins(&unchanged, checked.metadata_index());
+        submit_all(node, overwritten.iter().map(PinnedSettings::pin).collect()).await?;
+        outcome?;
     }
     Ok(())
+}
+
+/// Returns once this node's metadata has the changes that have succeeded. A deleted topic is no failure.
+async fn submit_all(node: &Node, commands: Vec<Command>) -> Result<(), Failure> {
+    let submitting = commands.into_iter().map(async |command| {
+        match node.control.command(command, ATTEMPT_TIMEOUT).await {
+            Ok(committed) => node.image_from(committed.metadata_index).await.map(drop),
+            Err(failure) if failure.code == ErrorCode::UnknownTopicOrPartition => Ok(()),
+            Err(failure) => Err(failure),
+        }
+    });
+    join_all(submitting).await.into_iter().collect()
 }
 
 pub(super) async fn withhold(node: &Node, overrides: &TopicSettings) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 use std::{error::Error, path::Path};
 
 use bytes::Bytes;
-use tidemark_controller::{Partition, TopicConfig};
+use tidemark_controller::{Partition, ReplacedSettings, TopicConfig};
 use tidemark_protocol::{
     TopicId,
     batch::{Batch, BatchBuilder, Compression, batches},
@@ -41,6 +41,7 @@ fn topic() -> Topic {
         id: ID.topic_id,
         name: "t".into(),
         minimum: None,
+        replaced: ReplacedSettings::default(),
         given: TopicSettings::default(),
         // Each batch has a segment to itself: the smallest there is takes no second value.
         config: TopicConfig { segment_bytes: 1, ..TopicConfig::default() },

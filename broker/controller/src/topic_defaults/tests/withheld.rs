@@ -263,6 +263,30 @@ fn a_setting_that_was_changed_during_the_raise_is_not_unpinned() {
 }
 
 #[test]
+fn a_setting_that_arrives_just_before_the_pin_or_its_removal_is_set_again() {
+    use crate::PinnedSettings;
+
+    for racing_step in 0..2 {
+        let mut cluster = upgraded_cluster();
+        let pinned = cluster.image.pinned_for_raise(&of(&[("retention_ms", "604800000")]));
+        let chosen = cluster.image.pinned_for_raise(&of(&[("retention_ms", "7776000000")]));
+        for (step, change) in [PinnedSettings::pin, PinnedSettings::unpin].into_iter().enumerate() {
+            let checked_index = cluster.image.metadata_index();
+            let unchanged = cluster.image.unchanged_pins(&pinned);
+            let racing = chosen.iter().filter(|_| step == racing_step).map(PinnedSettings::pin);
+            for command in racing.chain(unchanged.iter().map(change)) {
+                cluster.run(&command);
+            }
+            for topic in cluster.image.overwritten_by_pins(&unchanged, checked_index) {
+                assert_eq!(step, racing_step);
+                cluster.run(&topic.pin());
+            }
+        }
+        assert_eq!(cluster.days("orders"), Some(90), "step {racing_step}");
+    }
+}
+
+#[test]
 fn a_correction_replaces_a_value_that_an_old_controller_has_let_through() {
     let mut cluster = upgraded_cluster();
     let dormant = [("retention_ms", "1h"), ("cleanup_policy", "compact")];
