@@ -10,6 +10,8 @@ pub(crate) const EPOCHS_FILE: &str = "epochs";
 pub(crate) const LOG_START_FILE: &str = "log-start";
 /// Which offsets below the log start are deleted; see [`crate::log::offloaded`].
 pub(crate) const DELETED_BELOW_FILE: &str = "deleted-below";
+/// The transaction markers just below the log start; see [`crate::log::deleted_markers`].
+pub(crate) const DELETED_MARKERS_FILE: &str = "deleted-markers";
 /// Truncations so far, and the one that is in progress; see [`crate::truncations`].
 pub(crate) const TRUNCATIONS_FILE: &str = "truncations";
 /// The segments that compaction replaced.

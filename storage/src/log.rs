@@ -11,6 +11,7 @@
 
 mod append;
 mod compact;
+mod deleted_markers;
 mod flush;
 pub(crate) mod incomplete;
 mod journaled;
@@ -211,6 +212,7 @@ pub struct Log<D: Disk> {
     recovery_point: Option<RecoveryPoint>,
     truncations: Truncations,
     offloaded: offloaded::Offloaded,
+    deleted_markers: deleted_markers::Record,
     /// The name of the file that holds the log start while the disk is full; see [`start`].
     start_marker: Option<String>,
     /// The log start, while the disk has refused to store it.
@@ -296,6 +298,7 @@ impl<D: Disk> Log<D> {
             recovery_point: None,
             truncations: Truncations::default(),
             offloaded: offloaded::Offloaded::default(),
+            deleted_markers: deleted_markers::Record::default(),
             start_marker: None,
             unrecorded_start: None,
             recorded_start: 0,

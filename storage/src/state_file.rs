@@ -42,6 +42,7 @@ pub(crate) enum Kind {
     Journal = 14,
     JournalEntries = 15,
     DeletedBelow = 16,
+    DeletedMarkers = 17,
 }
 
 /// The version that this program writes, unless it raises that of a data directory.

@@ -267,7 +267,6 @@ async fn unread(
             first_skipped_ms.get_or_insert(batch.header.max_timestamp);
         }
         if read.next_offset >= end && first_skipped_ms.is_some() {
-            view.note_markers(from..end);
             return Ok((0, None));
         }
         if read.next_offset <= at {

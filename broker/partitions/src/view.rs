@@ -71,7 +71,7 @@ pub struct PartitionView {
     /// The offsets that `aborted` says nothing about, because they were corrupt when it was built.
     gaps: Mutex<Vec<Range<Offset>>>,
     has_gaps: AtomicBool,
-    /// Committed offsets that were last found to have no record, which stays known after their deletion.
+    /// Deleted offsets that had no record.
     markers: Mutex<Range<Offset>>,
     /// The epoch in which this broker leads, plus one.
     leadership: AtomicU64,
@@ -256,11 +256,9 @@ impl PartitionView {
         followers.into_iter().map(measure).collect()
     }
 
-    /// Notes committed offsets that have only transaction markers.
-    pub fn note_markers(&self, offsets: Range<Offset>) {
-        let mut known = lock(&self.markers);
-        let start = if known.contains(&offsets.start) { known.start } else { offsets.start };
-        *known = start..offsets.end;
+    /// Called by the shard, before the local start rises.
+    pub(crate) fn set_deleted_markers(&self, offsets: Range<Offset>) {
+        *lock(&self.markers) = offsets;
     }
 
     /// The first offset from `offset` on that may have had a record.

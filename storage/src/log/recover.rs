@@ -39,7 +39,7 @@ use crate::{
     config::{APPEND_BYTES_MAX, LogConfig, LogIdentity},
     disk::{Disk, DiskError, DiskFile},
     error::OpenError,
-    file_names::{DEFERRED_FILE, DELETED_BELOW_FILE, INCOMPLETE_FILE},
+    file_names::{DEFERRED_FILE, DELETED_BELOW_FILE, DELETED_MARKERS_FILE, INCOMPLETE_FILE},
     meta::PartitionMeta,
     segment::{OpenFile, Segment, SegmentStart},
     segment_files::SegmentFiles,
@@ -153,6 +153,9 @@ impl<D: Disk> Log<D> {
             summary.filter(|(incarnation, _)| *incarnation == meta.incarnation).map(|it| it.1);
         if names.iter().any(|entry| entry.name == DELETED_BELOW_FILE) {
             log.load_offloaded();
+        }
+        if names.iter().any(|entry| entry.name == DELETED_MARKERS_FILE) {
+            log.load_deleted_markers();
         }
         let history = log.load_history(&mut plan, policy);
         let (expected, report) = (plan.log_start, Recovery::default());

@@ -80,6 +80,7 @@ impl Partition {
         view.set_gaps(producers.gaps());
         view.remote.set_unknown_producers_end(producers.unknown_end());
         view.remote.set_boundary(Boundary::new(log.offloaded()));
+        view.set_deleted_markers(log.deleted_markers());
         Self {
             log,
             producers,

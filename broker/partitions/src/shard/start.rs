@@ -40,6 +40,10 @@ impl Partition {
         if let Err(error) = self.log.record_offloaded(boundary.offloaded()) {
             tracing::debug!(partition = %self.view.name(), %error, "cannot record a log start yet");
         }
+        if let Err(error) = self.log.record_deleted_markers(start.local) {
+            tracing::debug!(partition = %self.view.name(), %error, "cannot record deleted markers");
+        }
+        self.view.set_deleted_markers(self.log.deleted_markers());
     }
 
     /// Whether the leader has deleted records that this replica takes for offloaded.

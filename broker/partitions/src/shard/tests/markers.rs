@@ -398,3 +398,23 @@ fn the_retry_of_a_trimmed_batch_of_an_open_transaction_is_recognized_after_a_los
     pair.end(1, 1, false, COORDINATOR_EPOCH).unwrap();
     assert_eq!(pair.aborted(1), [(0, 2)]);
 }
+
+#[test]
+fn every_replica_knows_that_deleted_markers_were_no_records_also_after_a_restart() {
+    let mut pair = Pair::new();
+    pair.lead(1, 1, &[1, 2]);
+    let asked = pair.unverified(part(0, 0));
+    pair.verified(asked).unwrap();
+    pair.end(1, 1, true, COORDINATOR_EPOCH).unwrap();
+    pair.end(1, 2, false, COORDINATOR_EPOCH).unwrap();
+    for before in [2, 3] {
+        assert_eq!(pair[1].trim(Some(before)), Ok(before));
+        pair.pump();
+    }
+    for node in [1, 2] {
+        let skipped = |pair: &Pair| [0, 1, 2].map(|offset| pair[node].view.skip_markers(offset));
+        assert_eq!(skipped(&pair), [0, 3, 3], "node {node}");
+        pair.lose_power(node);
+        assert_eq!(skipped(&pair), [0, 3, 3], "node {node} after its restart");
+    }
+}
