@@ -96,7 +96,11 @@ impl<D: Disk> Wal<D> {
     /// Opens the log in `dir`, or creates it.
     pub(super) fn open(disk: &D, dir: &Path, segment_bytes: u64) -> Result<Self, Boxed> {
         let log_dir = dir.join(LOG_DIR);
-        let doubt = if disk.exists(&log_dir)? && damage::check(disk, &log_dir)? == End::Invalid {
+        let exists = disk.exists(&log_dir)?;
+        if exists {
+            damage::repair_terms(disk, &log_dir)?;
+        }
+        let doubt = if exists && damage::check(disk, &log_dir)? == End::Invalid {
             Some(DoubtFile::create(disk, dir)?)
         } else {
             DoubtFile::find(disk, dir)?

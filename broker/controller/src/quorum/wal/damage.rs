@@ -9,8 +9,11 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use tidemark_protocol::{Offset, batch::Batch};
-use tidemark_storage::{Disk, DiskError, Extent, OpenError};
+use tidemark_protocol::{
+    Offset,
+    batch::{self, Batch, BatchHeader},
+};
+use tidemark_storage::{Disk, DiskError, DiskFile as _, Extent, OpenError};
 
 use super::{Stamp, unpack};
 
@@ -50,6 +53,34 @@ struct Break {
     expected: Offset,
     position: usize,
     path: PathBuf,
+}
+
+/// Rewrites each header whose term differs from the copy inside its intact entry. Only that copy has a
+/// checksum.
+pub(super) fn repair_terms<D: Disk>(disk: &D, log_dir: &Path) -> Result<(), Damage> {
+    let cut = Extent::read(disk, log_dir)?.cut.unwrap_or(Offset::MAX);
+    for (first, path) in segments(disk, log_dir)? {
+        let contents = disk.read_file(&path, SEGMENT_FILE_BYTES_MAX)?.unwrap_or_default();
+        let contents = Bytes::from(contents);
+        let mut position = 0;
+        for index in first..cut {
+            let entry = whole_entry(&contents, position);
+            let Some((entry, stamp)) = entry.filter(|(it, _)| it.header.base_offset == index)
+            else {
+                break;
+            };
+            if entry.header.leader_epoch != stamp.term {
+                tracing::warn!(index, path = %path.display(), "repairing the corrupt term of a metadata entry");
+                let mut header = entry.bytes()[..BatchHeader::BYTES].to_vec();
+                batch::stamp(&mut header, index, stamp.term);
+                let file = disk.open(&path, contents.len() as u64)?;
+                file.write_at(position as u64, &header)?;
+                file.sync(position as u64..(position + header.len()) as u64)?;
+            }
+            position += entry.header.batch_bytes;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a log whose damaged part was durable. Reads all of it and changes nothing.

@@ -4,9 +4,10 @@
 use std::path::Path;
 
 use tidemark_controller::{Quorum, QuorumConfig, RaftQuorum};
+use tidemark_protocol::batch::batches;
 use tidemark_storage::{Disk, testing::SimDisk};
 
-use super::{DIR, ME, Node, finished, history};
+use super::{DIR, ME, Node, files, finished, history};
 
 /// Returns whether the damage was reported.
 fn check(disk: &SimDisk, term: u64, what: &str) -> bool {
@@ -62,4 +63,25 @@ fn a_vote_file_that_may_lack_the_newest_vote_is_corrupt() {
         short.truncate(&Path::new(DIR).join("vote"), len);
         assert_eq!(check(&short, term, &format!("{len} bytes")), is_corrupt, "{len} bytes");
     }
+}
+
+#[test]
+fn a_corrupt_term_in_the_header_of_any_entry_is_repaired() {
+    /// The position of the term's last byte in a header.
+    const TERM_AT: u64 = 15;
+
+    let disk = finished();
+    let term = Node::open_idle(&disk.fork(0)).unwrap().quorum.status().term;
+    let path = files(&disk, DIR, ".log").pop().unwrap();
+    let contents = disk.read_file(&path, 1 << 30).unwrap().unwrap();
+    let mut position = 0;
+    for entry in batches(contents.into()).map_while(Result::ok) {
+        for bit in 0..4 {
+            let (damaged, what) = (disk.fork(1), format!("bit {bit} at {position}"));
+            damaged.bit_rot(&path, position + TERM_AT, bit);
+            assert!(!check(&damaged, term, &what), "{what}: the node does not start");
+        }
+        position += entry.header.batch_bytes as u64;
+    }
+    assert!(position > 0, "the segment has entries");
 }
