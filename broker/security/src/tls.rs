@@ -34,7 +34,7 @@ use tidemark_tls::{
     directory::{
         CLIENT_AUTHORITY_FILE, DirectoryError, Files, TOKEN_ISSUER_FILE, create_authority,
     },
-    node_name, x509,
+    is_validity_error, node_name, x509,
 };
 use tokio::{net::TcpStream, sync::watch, task::spawn_blocking};
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, client, server};
@@ -54,6 +54,8 @@ pub const TLS_FIRST_BYTE: u8 = 22;
 const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 /// Certificates are valid for [`CERTIFICATE_VALID`], and are reissued after this time.
 const RENEWED_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
+/// How long a member with another time is reported after its last handshake. Nodes retry much sooner.
+const CLOCK_MISMATCH_KEPT_MS: u64 = 30_000;
 /// Names asked for by clients for which a certificate is kept.
 const NAMES_KEPT_MAX: usize = 64;
 
@@ -68,6 +70,8 @@ pub struct Tls {
     keys: Mutex<Arc<Keys>>,
     issuers: watch::Sender<Arc<Issuers>>,
     enforcement: Enforcement,
+    /// See [`Self::clock_mismatch`]. The time is monotonic.
+    clock_mismatch: Mutex<Option<(IpAddr, u64)>>,
 }
 
 /// What follows from one content of the directory.
@@ -134,6 +138,7 @@ impl Tls {
                 keys,
                 issuers,
                 enforcement,
+                clock_mismatch: Mutex::default(),
             })))
         };
         spawn_blocking(open).await.expect("reading a few files does not panic")
@@ -280,6 +285,7 @@ impl Tls {
         reached: SocketAddr,
         protocols: &[&[u8]],
     ) -> io::Result<(server::TlsStream<TcpStream>, Identity)> {
+        let peer = socket.peer_addr();
         let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
         let (hello, keys) = (begun.client_hello(), self.keys());
         let is_offered =
@@ -296,7 +302,14 @@ impl Tls {
             let identity = shown.map_or(Identity::Anonymous, |shown| keys.identify(shown));
             return Ok((stream, identity));
         }
-        let stream = begun.into_stream(Arc::clone(&keys.members)).await?;
+        let stream = begun.into_stream(Arc::clone(&keys.members)).await.inspect_err(|error| {
+            if let Ok(peer) = peer
+                && is_validity_error(error)
+            {
+                let mut last = self.clock_mismatch.lock().unwrap_or_else(PoisonError::into_inner);
+                *last = Some((peer.ip(), self.clock.monotonic_ms()));
+            }
+        })?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let identity = match certificate.and_then(Member::of) {
             Some(Member::Node(node)) => Identity::Node(node),
@@ -309,6 +322,13 @@ impl Tls {
             }
         };
         Ok((stream, identity))
+    }
+
+    /// The address of a member whose handshake has recently failed on a certificate's period of validity.
+    /// Members issue their own certificates, so its clock or this node's is wrong.
+    pub fn clock_mismatch(&self) -> Option<IpAddr> {
+        let (peer, at_ms) = (*self.clock_mismatch.lock().unwrap_or_else(PoisonError::into_inner))?;
+        (self.clock.monotonic_ms().saturating_sub(at_ms) <= CLOCK_MISMATCH_KEPT_MS).then_some(peer)
     }
 
     /// Makes a connection to a node secure. Fails if another one is at the other end.

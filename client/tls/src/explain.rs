@@ -36,6 +36,22 @@ pub fn explain(error: &io::Error) -> String {
     }
 }
 
+/// Whether a handshake ended because one side finds the other's certificate expired or not valid yet.
+pub fn is_validity_error(error: &io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()),
+        Some(
+            Error::AlertReceived(AlertDescription::CertificateExpired)
+                | Error::InvalidCertificate(
+                    CertificateError::Expired
+                        | CertificateError::ExpiredContext { .. }
+                        | CertificateError::NotValidYet
+                        | CertificateError::NotValidYetContext { .. }
+                )
+        )
+    )
+}
+
 fn certificate(problem: &CertificateError) -> String {
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {

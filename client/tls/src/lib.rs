@@ -43,7 +43,7 @@ pub use self::{
 pub use self::{configs::system_client_config, trust::system_certificates};
 pub use self::{
     configs::{TrustError, client_config, with_certificate},
-    explain::explain,
+    explain::{explain, is_validity_error},
     pem_text::pem_text,
     trust::{pem_certificates, root_certificates, trusts},
 };

@@ -14,11 +14,12 @@ use tidemark_protocol::{
     },
 };
 use tidemark_runtime::{
-    clock::Clock,
+    clock::{Clock, ManualClock},
     config::NodeConfig,
     tasks::{Shutdown, Tasks},
 };
 use tidemark_security::tls::Tls;
+use tidemark_service::cluster::health;
 use tidemark_tls::{Authority, Member, any_node_name};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -90,6 +91,33 @@ async fn a_node_id_must_match_its_certificate() {
     let words = "belongs to node 3, but quorum_hello came from node 4";
     assert!(refused.message.contains(words), "{refused}");
     tasks.shutdown().start();
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn health_names_the_clock_of_a_node_whose_certificate_is_not_valid_yet() {
+    let dirs = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let secure = ("security_dir", dirs[0].path().to_str().unwrap());
+    let broker = TestBroker::start_with(dirs[1].path(), &[secure]).await;
+    let settings = [secure, ("data_dir", dirs[2].path().to_str().unwrap()), ("node_id", "3")];
+    let hands = Arc::<ManualClock>::default();
+    hands.set(0, Clock::start().wall_ms() + 3 * 86_400_000);
+    let config = NodeConfig::with(&settings).unwrap();
+    let tls = Tls::open(&config, &Clock::with_hands(hands)).await.unwrap().unwrap();
+    let protection = Protection::Tls { tls: &tls, node: 1, or_plain: false };
+    let (tasks, address) = (Tasks::new(Shutdown::new()), broker.address.to_string());
+    let is_noted = || {
+        let mut findings = health::findings(&broker.inner()).into_iter();
+        findings.any(|it| it.message.contains("127.0.0.1") && it.message.contains("clocks"))
+    };
+    assert!(!is_noted());
+    // The broker may note the failure only after it has sent its alert.
+    let dialing = async {
+        while !is_noted() {
+            Peer::connect(&tasks, &address, protection).await.map(drop).unwrap_err();
+        }
+    };
+    tokio::time::timeout(WAIT_MAX, dialing).await.expect("health does not name the clock");
     broker.stop().await;
 }
 

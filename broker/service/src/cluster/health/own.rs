@@ -110,6 +110,12 @@ fn findings(broker: &Broker, checked: Option<&Checked>) -> Vec<HealthFinding> {
         let cure = "it uses their time until you correct it";
         add(Verdict::Good, format!("its clock is {seconds} s {side} those of other nodes; {cure}"));
     }
+    // Only a note, because the peer has not authenticated. A missing node is a problem of its own.
+    if let Some(peer) = broker.tls.as_ref().and_then(|tls| tls.clock_mismatch()) {
+        let cause =
+            "a certificate has expired or is not valid yet; check the clocks of both machines";
+        add(Verdict::Good, format!("a node or administrator at {peer} cannot connect: {cause}"));
+    }
     if let paused @ 1.. = broker.monitor.retention_paused.load(Relaxed) {
         let why = "other nodes do not confirm its leadership, its metadata or its clock";
         add(Verdict::Good, format!("partitions whose retention is paused: {paused}; {why}"));
