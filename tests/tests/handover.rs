@@ -4,9 +4,15 @@ use std::{collections::BTreeSet, fs, thread, time::Duration};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use tidemark_client::{Client, ClientConfig, NewTopic, ProducerConfig, ProducerRecord};
-use tidemark_protocol::{NodeId, messages::Acks};
+use tidemark_protocol::{
+    NodeId,
+    messages::{Acks, ElectLeadersRequest, Election},
+};
 use tidemark_tests::{
-    cluster::{self, Cluster, ClusterConfig},
+    cluster::{
+        self, Cluster, ClusterConfig,
+        view::{find, partition},
+    },
     effort,
     wait::eventually,
 };
@@ -118,5 +124,43 @@ fn a_replica_that_was_moved_off_a_stopped_broker_is_put_aside() -> Result<()> {
             "{names:?}"
         );
         Ok(())
+    })
+}
+
+#[test]
+fn an_idle_partition_is_not_handed_to_a_follower_that_hangs() -> Result<()> {
+    let config = ClusterConfig::apart(1, 3).flag("broker-session-timeout", "1m");
+    cluster::with(config, |cluster| {
+        let cli = cluster.cli();
+        cli.done(&["topic", "create", TOPIC, "--partitions", "1", "--replication-factor", "3"]);
+        cli.pipe(&["produce", TOPIC], b"first\n").exits(0);
+        cluster.await_in_sync(TOPIC)?;
+        let state = |cluster: &Cluster, node| {
+            let metadata = cluster.metadata_of(node)?;
+            partition(&metadata, TOPIC, 0).cloned().context("the topic exists")
+        };
+        let before = state(cluster, 2)?;
+        let leader = before.leader.context("it has a leader")?;
+        let followers: Vec<_> = before.replicas.into_iter().filter(|id| *id != leader).collect();
+        let topic_id = find(&cluster.metadata()?, TOPIC).context("the topic exists")?.id;
+        cluster.pause(followers[0])?;
+
+        let request = ElectLeadersRequest {
+            election: Election::Transfer,
+            partitions: vec![(topic_id, 0).into()],
+            to: Some(followers[0]),
+            timeout_ms: 10_000,
+        };
+        let response = cluster.await_listening(leader)?.call(&request, &[])?.0?;
+        ensure!(response.partitions[0].1.is_err(), "it was handed over: {response:?}");
+
+        cluster.terminate(leader)?;
+        let mut successor = None;
+        eventually("a new leader", || {
+            successor = state(cluster, followers[1])?.leader.filter(|id| *id != leader);
+            Ok(successor.is_some())
+        })?;
+        ensure!(successor == Some(followers[1]), "broker {successor:?} hangs");
+        cluster.resume(followers[0])
     })
 }

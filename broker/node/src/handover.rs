@@ -1,7 +1,11 @@
 //! Planned changes of leader: preferred elections, transfers, moves and shutdowns. Only the leader can make
 //! one without losing records, so any other node asks it to. See `docs/design/elections.md`.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use tidemark_cluster::{controller::ControllerHandle, peers::pause};
@@ -12,10 +16,11 @@ use tidemark_protocol::{
     messages::{DescribeLogsRequest, ElectLeadersRequest, Election},
     quantity::millis,
 };
+use tidemark_replication::FollowerStatus;
 use tidemark_runtime::tasks::Shutdown;
 use tokio::{
     sync::mpsc,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use crate::{Node, elections};
@@ -26,6 +31,8 @@ const WRITES_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const TIMEOUT: Duration = Duration::from_secs(4);
 /// How much longer than the leader a node waits, so that it gets the leader's reasons.
 const RESPONSE_GRACE: Duration = Duration::from_millis(500);
+/// How long a broker that stops waits for a sign of life from its followers.
+const FOLLOWER_RESPONSE_MAX: Duration = Duration::from_millis(500);
 /// How often a broker that stops compares its logs with their leaders'.
 const COPY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -114,7 +121,14 @@ pub async fn hand_over(
     }
     let (waiter, mut ended) = mpsc::channel(1);
     let terms = HandoverTerms { limit: WRITES_WAIT_MAX, waiter };
+    let image = node.image();
+    let is_in_sync = |id| image.partition(id).is_some_and(|it| it.isr.contains(&successor));
+    let may_succeed = partitions.iter().copied().any(is_in_sync);
     let handing_over = async move {
+        // In an idle partition, nothing else would show that the successor hangs.
+        if !may_succeed || !responds(node, successor, WRITES_WAIT_MAX).await {
+            return;
+        }
         for (shard, successions) in by_shard {
             let command = Command::HandOver { successions, terms: terms.clone() };
             // An error means that the broker is stopping.
@@ -129,15 +143,41 @@ pub async fn hand_over(
     Ok(partitions.iter().map(|id| (*id, outcome(&image, *id, successor))).collect())
 }
 
+/// Whether a broker answers on a new connection within `limit`.
+async fn responds(node: &Node, broker: BrokerId, limit: Duration) -> bool {
+    let connecting = async {
+        let mut attempt = 0;
+        while Box::pin(node.connect_to(broker)).await.is_err() {
+            attempt += 1;
+            sleep(pause(attempt, node.id)).await;
+        }
+    };
+    broker == node.id || timeout(limit, connecting).await.is_ok()
+}
+
+/// The brokers that could succeed this one in a partition with a choice of successors, but do not respond.
+async fn unresponsive_followers(node: &Node, limit: Duration) -> Vec<BrokerId> {
+    let image = node.image();
+    let partitions = image.topics().flat_map(|topic| &topic.partitions);
+    let with_choice = partitions.filter(|it| it.leader == Some(node.id) && it.isr.len() > 2);
+    let followers: BTreeSet<_> = with_choice.flat_map(|it| it.isr.iter().copied()).collect();
+    let asking =
+        followers.into_iter().map(async |id| (!responds(node, id, limit).await).then_some(id));
+    join_all(asking).await.into_iter().flatten().collect()
+}
+
 /// Hands over every partition that has another in-sync replica, because this broker is about to stop. Writes
 /// wait for at most `limit`.
 pub async fn leave(node: &Node, limit: Duration) {
+    let unresponsive = unresponsive_followers(node, FOLLOWER_RESPONSE_MAX.min(limit / 4)).await;
     let (waiter, mut ended) = mpsc::channel(1);
     let terms = HandoverTerms { limit, waiter };
     let leaving = async move {
         for shard in &node.shards {
+            let command =
+                Command::Leave { terms: terms.clone(), unresponsive: unresponsive.clone() };
             // A shard that has ended leads nothing.
-            shard.send(Command::Leave(terms.clone())).await.ok();
+            shard.send(command).await.ok();
         }
         drop(terms);
         ended.recv().await;
@@ -146,11 +186,15 @@ pub async fn leave(node: &Node, limit: Duration) {
     timeout_at(Instant::now() + limit, leaving).await.ok();
     let image = node.image();
     for view in node.partitions.all() {
-        let offsets = view.high_watermark()..view.reader.log_end_offset();
-        let is_replaceable = image
-            .partition(view.id)
-            .is_some_and(|it| it.leader == Some(node.id) && it.candidates().len() > 1);
-        if is_replaceable && !offsets.is_empty() {
+        let Some(partition) = image.partition(view.id).filter(|it| it.leader == Some(node.id))
+        else {
+            continue;
+        };
+        let mut successors = partition.candidates();
+        successors.retain(|id| *id != node.id);
+        let copied_end = shortest_log_end(&successors, &view.followers());
+        let offsets = copied_end.max(view.high_watermark())..view.reader.log_end_offset();
+        if !offsets.is_empty() {
             tracing::warn!(
                 partition = %view.name(),
                 ?offsets,
@@ -159,6 +203,21 @@ pub async fn leave(node: &Node, limit: Duration) {
             );
         }
     }
+}
+
+/// The offset below which all of these followers have reported to have the log.
+fn shortest_log_end(brokers: &[BrokerId], followers: &[FollowerStatus]) -> Offset {
+    let log_end = |id: &BrokerId| {
+        followers.iter().find(|follower| follower.id == *id).map_or(0, |it| it.log_end_offset)
+    };
+    brokers.iter().map(log_end).min().unwrap_or(Offset::MAX)
+}
+
+/// Once `shutdown` has ended replication, fails the requests that wait for followers.
+pub async fn resign_at(node: Arc<Node>, shutdown: Shutdown) {
+    shutdown.started().await;
+    // A shard that has ended leads nothing.
+    join_all(node.shards.iter().map(|shard| shard.send(Command::Resign))).await;
 }
 
 /// Copies the rest of each log that this broker, which is about to stop, may be elected to lead when it returns. The
@@ -225,5 +284,27 @@ fn outcome(image: &Image, id: TopicPartition, successor: BrokerId) -> Result<Bro
             let message = format!("broker {successor} is not in sync; wait until it has caught up");
             Err(Failure::new(ErrorCode::IneligibleReplica, message))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn records_are_at_risk_only_from_the_end_of_the_shortest_log_that_may_be_elected() {
+        let follower = |id, log_end_offset| FollowerStatus {
+            id,
+            is_known: true,
+            is_in_sync: true,
+            is_proposed: false,
+            log_end_offset,
+            flushed_offset: 0,
+            caught_up_ms: None,
+        };
+        let followers = [follower(2, 9), follower(3, 7), follower(4, 1)];
+        assert_eq!(shortest_log_end(&[2, 3], &followers), 7);
+        assert_eq!(shortest_log_end(&[2, 5], &followers), 0, "broker 5 has not reported");
+        assert_eq!(shortest_log_end(&[], &followers), Offset::MAX);
     }
 }

@@ -315,7 +315,8 @@ impl Shard {
                 self.step_one(partition, Event::IsrAnswered { partition_epoch, answer });
             }
             Command::HandOver { successions, terms } => self.hand_over_to(&successions, &terms),
-            Command::Leave(terms) => self.leave(&terms),
+            Command::Leave { terms, unresponsive } => self.leave(&terms, &unresponsive),
+            Command::Resign => self.resign(),
             Command::FullBrokers(full) => self.set_full_brokers(full),
             Command::Barrier { reply } => {
                 reply.send(()).ok();

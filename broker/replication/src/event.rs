@@ -146,6 +146,8 @@ pub enum Event {
     /// The broker is about to stop. A leader hands over to any in-sync replica. From now on, this replica
     /// acknowledges only committed records, also if it leads again.
     Leave { deadline_ms: u64 },
+    /// Leader: make the followers that wait send their positions again.
+    RecallFetches,
     /// These brokers, which may include this one, cannot append to the partition. Each event replaces the last.
     FullBrokers(Vec<BrokerId>),
     /// Follower: the leader's response to a position.

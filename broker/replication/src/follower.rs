@@ -222,6 +222,7 @@ impl Follower {
             | Event::IsrAnswered { .. }
             | Event::HandOver { .. }
             | Event::Leave { .. }
+            | Event::RecallFetches
             | Event::FullBrokers(_) => {}
             Event::Produced(_) | Event::Repeated(_) | Event::FollowerFetched(_) => {
                 unreachable!("refused before")

@@ -67,8 +67,9 @@ impl Leader {
         let has_log = |follower: &Progress| handover.is_stored_by(follower, core);
         let mut in_sync = self.followers.iter().filter(|follower| follower.is_in_sync());
         let is_ready = in_sync.all(has_log) || core.now_ms >= handover.urgent_ms;
-        let successor = self.successors(handover).find(|follower| is_ready && has_log(follower));
-        successor.map(|follower| follower.broker.id)
+        let ready = self.successors(handover).filter(|follower| is_ready && has_log(follower));
+        // An idle follower has the log even if it hangs.
+        ready.min_by_key(|follower| follower.is_unresponsive).map(|follower| follower.broker.id)
     }
 
     fn successors(&self, handover: Handover) -> impl Iterator<Item = &Progress> {
@@ -83,6 +84,12 @@ impl Leader {
         handover.successor.is_none()
             && core.high_watermark < handover.end_offset
             && self.followers.iter().any(is_awaited)
+    }
+
+    pub(crate) fn note_unresponsive(&mut self, brokers: &[BrokerId]) {
+        for follower in &mut self.followers {
+            follower.is_unresponsive = brokers.contains(&follower.broker.id);
+        }
     }
 
     pub(crate) fn follower_stops(&mut self, id: BrokerId) {

@@ -133,6 +133,7 @@ impl Leader {
                 self.handover = None;
                 self.hand_over(core, None, deadline_ms);
             }
+            Event::RecallFetches => self.end_fetches(Progress::end_fetch, effects),
             Event::FullBrokers(_) => self.advance(core, effects),
             Event::LogStartMoved { offset } => {
                 core.log_start_moved(offset);
@@ -140,7 +141,8 @@ impl Leader {
             }
             Event::Tick => {
                 self.advance(core, effects);
-                self.expire_fetches(core, effects);
+                // These followers have not reported the new log start.
+                self.end_fetches(|follower| follower.expire_fetch(core.now_ms), effects);
             }
             // Late responses of the leader that this replica followed before.
             Event::Fetched(_) | Event::LeaderConnected { .. } => {}
@@ -287,10 +289,14 @@ impl Leader {
         }
     }
 
-    /// Makes the followers that have not reported the new log start fetch again.
-    fn expire_fetches(&mut self, core: &Core, effects: &mut Vec<Effect>) {
+    /// Makes the followers fetch again whose open fetch `end` ends.
+    fn end_fetches(
+        &mut self,
+        end: impl Fn(&mut Progress) -> Option<u64>,
+        effects: &mut Vec<Effect>,
+    ) {
         for follower in &mut self.followers {
-            if let Some(round) = follower.expire_fetch(core.now_ms) {
+            if let Some(round) = end(follower) {
                 let refusal = ReplicaRefusal::Error { code: ErrorCode::Timeout };
                 effects.push(Effect::Refuse { to: fetch_id(follower, self.epoch, round), refusal });
             }

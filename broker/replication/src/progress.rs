@@ -26,6 +26,8 @@ pub(crate) struct Progress {
     pub(crate) is_eligible_leader: bool,
     /// This run of its broker has said that it is about to stop.
     pub(crate) is_stopping: bool,
+    /// Its broker did not respond when this one began to stop.
+    pub(crate) is_unresponsive: bool,
     /// A position was accepted in this leader epoch: `log_end` and `flushed` are valid.
     pub(crate) is_known: bool,
     /// It was behind when it left the in-sync set, and has not reported since.
@@ -95,6 +97,7 @@ impl Progress {
             in_sync: if in_isr { InSync::Committed } else { InSync::No },
             is_eligible_leader: false,
             is_stopping: false,
+            is_unresponsive: false,
             is_known: false,
             is_silent: false,
             log_end: 0,
@@ -199,6 +202,14 @@ impl Progress {
     /// round.
     pub(crate) fn expire_fetch(&mut self, now_ms: u64) -> Option<u64> {
         self.fetch_expires_ms().filter(|expires_ms| now_ms >= *expires_ms)?;
+        self.end_fetch()
+    }
+
+    /// Ends its open fetch, if it has one, and returns the round.
+    pub(crate) fn end_fetch(&mut self) -> Option<u64> {
+        if self.last_fetch != LastFetch::Held {
+            return None;
+        }
         (self.last_fetch, self.log_start_sent_ms) = (LastFetch::Refused, None);
         Some(self.round)
     }

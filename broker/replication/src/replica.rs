@@ -69,6 +69,13 @@ impl Replica {
         }
     }
 
+    /// Makes the followers on these brokers the last choice as successors. Call it before [`Event::Leave`].
+    pub fn note_unresponsive(&mut self, brokers: &[BrokerId]) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.note_unresponsive(brokers);
+        }
+    }
+
     /// The number of in-sync replicas, and the fewest with which records are committed. `None` if
     /// this replica does not lead.
     pub fn in_sync(&self) -> Option<(usize, usize)> {

@@ -181,6 +181,7 @@ impl Server {
         let watching = disk_watch.run_on(tasks.blocking(), space, DISK_WATCH_INTERVAL, shutdown());
         tasks.spawn("disk-watch", watching);
         tasks.spawn("maintenance", self.maintenance().run(shutdown()));
+        tasks.spawn("resignation", handover::resign_at(node(), shutdown()));
         tasks.spawn("deleted-files", deleted_files::run(disk, shutdown()));
         let data_dir = Arc::clone(&self.data_dir);
         tasks.spawn("directory-version", directory_version::run(node(), data_dir, shutdown()));

@@ -39,6 +39,16 @@ impl Closing {
 }
 
 impl Shard {
+    /// Fails the requests that wait for followers. Their connections would otherwise delay the shutdown.
+    pub(super) fn resign(&mut self) {
+        for partition in self.partitions.values_mut() {
+            let needs_followers = |(in_sync, minimum)| in_sync > 1 || minimum > 1;
+            if partition.replica.in_sync().is_some_and(needs_followers) {
+                partition.step(Event::Stop { reason: ErrorCode::NotReady }, &mut self.context);
+            }
+        }
+    }
+
     pub(super) fn close(&mut self, reply: oneshot::Sender<Closed>) {
         self.handovers = Handovers::default();
         self.end_pause();

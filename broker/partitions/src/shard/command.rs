@@ -49,7 +49,9 @@ pub enum Command {
     /// Pass the leadership of these partitions to other replicas.
     HandOver { successions: Vec<Succession>, terms: HandoverTerms },
     /// Pass every leadership to another replica, because the broker is about to stop.
-    Leave(HandoverTerms),
+    Leave { terms: HandoverTerms, unresponsive: Vec<BrokerId> },
+    /// Give up the leaderships whose commits need other brokers, because replication has stopped.
+    Resign,
     /// The set of brokers that cannot append has changed.
     FullBrokers(FullBrokers),
     /// Reply when all earlier commands are done, except produce requests that wait for a handover.

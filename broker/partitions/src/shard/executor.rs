@@ -92,7 +92,8 @@ impl Command {
             | Self::Checkpoints { .. }
             | Self::Pause { .. }
             | Self::HandOver { .. }
-            | Self::Leave(_)
+            | Self::Leave { .. }
+            | Self::Resign
             | Self::FullBrokers(_)
             | Self::Close { .. } => false,
         }

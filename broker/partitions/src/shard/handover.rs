@@ -46,8 +46,9 @@ impl Shard {
         }
     }
 
-    pub(super) fn leave(&mut self, terms: &HandoverTerms) {
+    pub(super) fn leave(&mut self, terms: &HandoverTerms, unresponsive: &[BrokerId]) {
         self.is_leaving = true;
+        self.partitions.values_mut().for_each(|it| it.replica.note_unresponsive(unresponsive));
         let deadline_ms = self.context.now_ms + millis(terms.limit);
         for id in self.partitions.keys().copied().collect::<Vec<_>>() {
             self.begin_handover(id, Event::Leave { deadline_ms }, terms);

@@ -1,14 +1,14 @@
 //! Moves the unconfirmed end of a replica, by the rules in [`crate::unconfirmed`].
 
 use tidemark_protocol::{LeaderEpoch, Offset, TopicPartition};
-use tidemark_replication::{FollowerFetch, StorageDurability};
+use tidemark_replication::{Event, FollowerFetch, StorageDurability};
 
 use super::{Shard, partition::Partition};
 use crate::{GROUPS_TOPIC, TRANSACTIONS_TOPIC, unconfirmed::due_end};
 
 impl Shard {
     /// Ends the doubt if an operator has deleted the report, or the leader has stored all markers.
-    pub(super) fn refresh_unconfirmed(&self, id: TopicPartition) {
+    pub(super) fn refresh_unconfirmed(&mut self, id: TopicPartition) {
         let Some(partition) = self.partitions.get(&id) else { return };
         let unconfirmed = &partition.view.unconfirmed;
         let end = unconfirmed.end();
@@ -24,6 +24,10 @@ impl Shard {
         };
         if unconfirmed.ended_below(epoch).is_some_and(is_stored) {
             unconfirmed.set_end(0);
+        }
+        if unconfirmed.end() < end {
+            // A follower learns of the new end only in answer to a position, and an idle one sends none.
+            self.step_one(id, Event::RecallFetches);
         }
     }
 }

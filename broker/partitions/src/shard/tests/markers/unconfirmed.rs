@@ -120,6 +120,17 @@ fn it_commits_only_by_its_own_marker_or_once_it_is_released() {
 }
 
 #[test]
+fn a_release_reaches_an_idle_follower() {
+    let mut pair = with_unconfirmed_transaction();
+    pair.catch_up();
+    assert_eq!(pair.unconfirmed_ends(), [1, 1]);
+    pair[1].disk.unlink(&Path::new("/data").join(Loss::Markers.file_of(ID))).unwrap();
+    pair.refresh(1);
+    pair.catch_up();
+    assert_eq!(pair.unconfirmed_ends(), [0, 0]);
+}
+
+#[test]
 fn a_transaction_that_begins_after_the_loss_is_not_in_doubt_under_the_next_leader() {
     let mut pair = with_unconfirmed_transaction();
     pair.catch_up();
