@@ -8,6 +8,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use tidemark_controller::{Answer, Command, Image, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
+    api::Request,
     messages::{ControllerCommandRequest, ControllerCommandResponse},
     quantity::millis,
 };
@@ -17,9 +18,9 @@ use tokio::{
 };
 
 use crate::{
+    attempts::{Attempts, after_delivery},
     controller::{Committed, ControllerHandle},
-    peers::{Peers, pause},
-    pending_command::{ATTEMPT_TIMEOUT_MS, PendingCommand, is_worth_another_try},
+    peers::Peers,
 };
 
 /// How a controller of any version begins its error for a submission that it does not know.
@@ -70,20 +71,26 @@ impl ControllerClient {
     }
 
     /// Executes a command within `wait`.
-    pub async fn command(&self, command: Command, wait: Duration) -> Result<Committed, Failure> {
+    pub async fn command(
+        &self,
+        mut command: Command,
+        wait: Duration,
+    ) -> Result<Committed, Failure> {
         let began = Instant::now();
-        let mut pending = PendingCommand::new(command, millis(wait));
+        let mut attempts = Attempts::new(millis(wait));
         loop {
-            let leader = self.known_leader(began + wait).await?;
-            let timeout_ms = pending.attempt_timeout_ms(millis(began.elapsed()));
-            let failure = match self.attempt(leader, pending.command(), timeout_ms).await {
+            let known = self.known_leader(began + wait).await;
+            let leader = known.map_err(|failure| attempts.outcome(failure))?;
+            let timeout_ms = attempts.timeout_ms(millis(began.elapsed()));
+            let failure = match self.attempt(leader, &command, timeout_ms).await {
                 Ok(committed) => return Ok(committed),
                 Err(failure) => failure,
             };
-            let Some(pause_ms) = pending.retry_in_ms(self.me, millis(began.elapsed()), &failure)
+            let Some(pause_ms) = attempts.retry_in_ms(self.me, millis(began.elapsed()), &failure)
             else {
-                return Err(failure);
+                return Err(attempts.outcome(failure));
             };
+            command.mark_repeated();
             tracing::debug!(leader, %failure, "a command is tried again");
             let mut leader_changes = self.leader_changes();
             leader_changes.mark_unchanged();
@@ -103,28 +110,28 @@ impl ControllerClient {
         is_done: impl Fn(&Image) -> bool,
         wait: Duration,
     ) -> Result<(), Failure> {
-        let deadline = Instant::now() + wait;
-        let mut failures = 0;
+        let began = Instant::now();
+        let mut attempts = Attempts::new(millis(wait));
         while !is_done(&images.borrow()) {
-            let leader = self.known_leader(deadline).await?;
+            let known = self.known_leader(began + wait).await;
+            let leader = known.map_err(|failure| attempts.outcome(failure))?;
             let attempt = async {
                 match self.local.as_ref().filter(|_| leader == self.me) {
-                    Some(local) => local.propose(submission.clone()).await?,
+                    Some(local) => {
+                        local.propose(submission.clone()).await.map_err(after_delivery)?;
+                    }
                     None => drop(self.submit(leader, submission, wait).await?),
                 }
                 let done = images.wait_for(|image| is_done(image)).await;
-                done.map(drop).map_err(|_closed| stopping())
+                done.map(drop).map_err(|_closed| after_delivery(stopping()))
             };
-            let limit = deadline.min(Instant::now() + Duration::from_millis(ATTEMPT_TIMEOUT_MS));
-            let outcome = timeout_at(limit, attempt).await.unwrap_or_else(|_| Err(undecided()));
+            let limit = Duration::from_millis(attempts.timeout_ms(millis(began.elapsed())));
+            let outcome = timeout(limit, attempt).await.unwrap_or_else(|_| Err(undecided()));
             if let Err(failure) = outcome {
-                failures += 1;
-                if !is_worth_another_try(failure.code)
-                    || Instant::now() + pause(failures, self.me) >= deadline
-                {
-                    return Err(failure);
+                match attempts.retry_in_ms(self.me, millis(began.elapsed()), &failure) {
+                    Some(pause_ms) => sleep(Duration::from_millis(pause_ms)).await,
+                    None => return Err(attempts.outcome(failure)),
                 }
-                sleep(pause(failures, self.me)).await;
             }
         }
         Ok(())
@@ -154,7 +161,8 @@ impl ControllerClient {
             && let Some(local) = &self.local
         {
             let deciding = local.command(local.level, command.clone());
-            return timeout(wait, deciding).await.unwrap_or_else(|_elapsed| Err(undecided()));
+            let decision = timeout(wait, deciding).await.map_err(|_elapsed| undecided())?;
+            return decision.map_err(after_delivery);
         }
         let response = self.submit(leader, &Submission::Command(command.clone()), wait).await?;
         let ControllerCommandResponse { answer, metadata_index } = response;
@@ -174,7 +182,8 @@ impl ControllerClient {
     ) -> Result<ControllerCommandResponse, Failure> {
         let timeout_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let request = ControllerCommandRequest { command: submission.encode(), timeout_ms };
-        match self.peers.ask(leader, &request, wait).await {
+        let api = ControllerCommandRequest::API.number();
+        match self.peers.connection_for(leader, api).await?.ask(&request, wait).await {
             Ok((response, _payload)) => Ok(response),
             Err(failure) if failure.message.contains(UNDECODABLE) => {
                 let level = submission.controller_level();
@@ -183,7 +192,7 @@ impl ControllerClient {
                 );
                 Err(Failure::new(ErrorCode::InvalidRequest, message))
             }
-            Err(failure) => Err(failure),
+            Err(failure) => Err(after_delivery(failure)),
         }
     }
 }
@@ -232,5 +241,33 @@ mod tests {
         let committed = control.command(command, Duration::from_mins(1)).await.unwrap();
         assert_eq!(committed.metadata_index, 7);
         answers.join().unwrap();
+    }
+
+    /// The error of a deletion during which the quorum is lost, after or before it reaches the controller.
+    async fn error_without_a_quorum(is_delivered: bool) -> ErrorCode {
+        let (elect, leader) = watch::channel(is_delivered.then_some(1));
+        let (local, inbox) = testing::controller(leader.clone());
+        let addresses = Addresses::new(BTreeMap::<NodeId, String>::new(), local.images());
+        let (peers, _losses) = Peers::new(Tasks::new(Shutdown::new()), addresses);
+        let controller = thread::spawn(move || {
+            if is_delivered {
+                let (_command, reply) = inbox.next();
+                elect.send_replace(None);
+                // On a slow machine, the attempt may have timed out.
+                drop(reply.send(Err(Failure::new(ErrorCode::NotController, "deposed"))));
+            }
+            elect
+        });
+        let command = Command::DeleteTopic(DeleteTopic::by_name("orders"));
+        let control = ControllerClient::new(1, Some(local), peers, leader);
+        let outcome = control.command(command, Duration::from_millis(500)).await;
+        controller.join().unwrap();
+        outcome.unwrap_err().code
+    }
+
+    #[tokio::test]
+    async fn a_lost_quorum_is_a_refusal_only_if_no_controller_got_the_command() {
+        assert_eq!(error_without_a_quorum(true).await, ErrorCode::Timeout);
+        assert_eq!(error_without_a_quorum(false).await, ErrorCode::NotController);
     }
 }

@@ -4,6 +4,7 @@
 #![expect(missing_debug_implementations, reason = "many types hold futures or sockets")]
 
 pub mod addresses;
+mod attempts;
 pub mod controller;
 pub mod controller_client;
 pub mod copies;
@@ -12,7 +13,6 @@ pub(crate) mod metadata_exchange;
 pub mod metadata_feed;
 pub mod peer;
 pub mod peers;
-pub(crate) mod pending_command;
 pub mod presence;
 pub mod read_index;
 pub mod snapshot_chunks;

@@ -192,7 +192,7 @@ impl Peers {
         self.connection_for(node, R::API.number()).await?.call(request, wait).await
     }
 
-    async fn connection_for(&self, node: NodeId, api: u16) -> Result<Peer, Failure> {
+    pub(crate) async fn connection_for(&self, node: NodeId, api: u16) -> Result<Peer, Failure> {
         self.keep(node);
         let known = self.questions().get(&(node, api)).cloned();
         if let Some(peer) = known.filter(|peer| !peer.is_closed()) {

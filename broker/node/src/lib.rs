@@ -296,8 +296,9 @@ impl Node {
             let committed = self.control.command(command, wait).await?;
             let mut assigned = self.assigned.clone();
             let followed = assigned.wait_for(|index| *index >= committed.metadata_index).await;
-            followed
-                .map_err(|_closed| Failure::new(ErrorCode::NotReady, "the broker is stopping"))?;
+            // Any other transient error would tell the client that nothing was changed.
+            let message = "the broker is stopping; the request may still take effect";
+            followed.map_err(|_closed| Failure::new(ErrorCode::Timeout, message))?;
             Ok(committed.answer)
         };
         tokio::time::timeout(wait, change).await.unwrap_or_else(|_elapsed| {
