@@ -57,6 +57,12 @@ pub struct Produce {
     pub partition_data: PerPartition<PartitionData>,
 }
 
+impl Produce {
+    fn wait_ms(&self) -> u64 {
+        self.timeout_ms.min(TIMEOUT_MS_MAX).into()
+    }
+}
+
 /// What a connection keeps between its produce requests.
 pub struct ProduceSession {
     refusals: Arc<Refusals>,
@@ -182,8 +188,7 @@ pub async fn begin(
         await_leadership(broker, &produce.partition_data).await;
         (image, queued_at) = (broker.image(), broker.clock.now());
     }
-    let wait_ms = produce.timeout_ms.min(TIMEOUT_MS_MAX);
-    let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + u64::from(wait_ms);
+    let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + produce.wait_ms();
     let (transactional_id, protocol) = (produce.transactional_id, produce.protocol);
     let producer = Producer { transactional_id: transactional_id.as_ref(), protocol };
     let mut begun = PerPartition::with_capacity(produce.partition_data.len());
@@ -217,8 +222,7 @@ pub async fn begin(
         let is_part = |batch: &Batch| batch.header.is_transactional();
         let transactional_id = transactional_id.clone().filter(|_| batches.iter().any(is_part));
         let first = batches.first().map(|batch| &batch.header);
-        let stamped = first.filter(|first| first.timestamp_type() == TimestampType::LogAppend);
-        let append_time_ms = stamped.map(|first| first.max_timestamp);
+        let append_time_ms = first.and_then(append_time_ms);
         let request = shard::AppendRequest {
             partition: id,
             received: first.and_then(|first| data.receive(first, refusals)),
@@ -241,16 +245,22 @@ pub async fn begin(
         };
         begun.push((id, queued));
     }
-    session.has_written_through = begun.iter().any(|(id, submitted)| {
-        matches!(submitted, Submitted::Queued { .. }) && writes_through(&image, *id, produce.acks)
-    });
+    session.has_written_through = writes_through(&image, &begun, produce.acks);
     Producing { partitions: begun, work, replies }
 }
 
-/// Whether the partition acknowledges such a request before the flush that would make cached batches safe.
-fn writes_through(image: &Image, id: TopicPartition, acks: Acks) -> bool {
-    let durability = || image.topic_by_id(id.topic_id).map(|topic| topic.config.durability);
-    acks != Acks::All || durability() == Some(TopicDurability::Memory)
+/// Whether a partition acknowledges its batches before the flush that would make cached ones safe.
+fn writes_through(image: &Image, partitions: &[(TopicPartition, Submitted)], acks: Acks) -> bool {
+    partitions.iter().any(|(id, submitted)| {
+        let durability = || image.topic_by_id(id.topic_id).map(|topic| topic.config.durability);
+        matches!(submitted, Submitted::Queued { .. })
+            && (acks != Acks::All || durability() == Some(TopicDurability::Memory))
+    })
+}
+
+/// The timestamp that the broker has assigned to the batch, if any.
+fn append_time_ms(header: &BatchHeader) -> Option<TimestampMs> {
+    (header.timestamp_type() == TimestampType::LogAppend).then_some(header.max_timestamp)
 }
 
 /// Waits for a pending leadership change to this broker, which a client may have learned of from
