@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Buf as _, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tidemark_runtime::{config::NodeConfig, memory::Memory, tasks};
 use tidemark_security::access::{AnonymousAccess, ConnectionSlot};
 use tokio::{
@@ -16,11 +16,14 @@ use tokio::{
     net::{TcpListener, TcpStream},
     sync::{Notify, mpsc},
     task::JoinHandle,
+    time::timeout,
 };
 
 use super::*;
 use crate::{BufferPool, FramingError, Limits, Order, Pending, Reply, Started};
 
+const WAIT_MAX: Duration = Duration::from_mins(1);
+const FRAME_BYTES: usize = 5;
 const WRITE: u8 = b'w';
 /// A write that blocks until the test lets it go.
 const HUNG_WRITE: u8 = b'h';
@@ -41,11 +44,11 @@ impl ProtocolHandler for Handler {
     type Request = u8;
 
     fn frame_lengths(&self) -> RangeInclusive<usize> {
-        0..=0
+        1..=1
     }
 
     fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<u8>, FramingError> {
-        Ok(buffer.try_get_u8().ok())
+        Ok((buffer.len() >= FRAME_BYTES).then(|| buffer.split_to(FRAME_BYTES)[FRAME_BYTES - 1]))
     }
 
     fn order(&self, request: &u8) -> Order {
@@ -125,10 +128,15 @@ impl Rig {
     }
 }
 
+async fn send(client: &mut TcpStream, requests: &[u8]) {
+    let frames: Vec<u8> = requests.iter().flat_map(|request| [0, 0, 0, 1, *request]).collect();
+    client.write_all(&frames).await.unwrap();
+}
+
 async fn call(client: &mut TcpStream, requests: &[u8]) -> Vec<u8> {
-    client.write_all(requests).await.unwrap();
+    send(client, requests).await;
     let mut responses = vec![0; requests.len()];
-    client.read_exact(&mut responses).await.unwrap();
+    timeout(WAIT_MAX, client.read_exact(&mut responses)).await.expect("responses").unwrap();
     responses
 }
 
@@ -163,11 +171,11 @@ async fn a_connection_can_be_closed_while_its_thread_is_blocked() {
     let (mut producer, serving) = rig.connect().await;
     let (mut other, _serving) = rig.connect().await;
     assert!(gets_thread(&mut producer).await);
-    producer.write_all(&[HUNG_WRITE]).await.unwrap();
+    send(&mut producer, &[HUNG_WRITE]).await;
     rig.disk.has_hung.notified().await;
     assert_eq!(call(&mut other, &[HEARTBEAT]).await, [0]);
     serving.abort();
-    let end = tokio::time::timeout(Duration::from_mins(1), producer.read(&mut [0])).await;
+    let end = timeout(WAIT_MAX, producer.read(&mut [0])).await;
     assert_eq!(end.expect("the connection is closed").unwrap(), 0);
 }
 
