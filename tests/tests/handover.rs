@@ -6,6 +6,7 @@ use anyhow::{Context as _, Result, anyhow, ensure};
 use tidemark_client::{Client, ClientConfig, NewTopic, ProducerConfig, ProducerRecord};
 use tidemark_protocol::{
     NodeId,
+    ids::AUDIT_TOPIC,
     messages::{Acks, ElectLeadersRequest, Election},
 };
 use tidemark_tests::{
@@ -162,5 +163,27 @@ fn an_idle_partition_is_not_handed_to_a_follower_that_hangs() -> Result<()> {
         })?;
         ensure!(successor == Some(followers[1]), "broker {successor:?} hangs");
         cluster.resume(followers[0])
+    })
+}
+
+#[test]
+fn balancing_all_topics_spreads_the_audit_topic_over_the_racks() -> Result<()> {
+    cluster::with(ClusterConfig::apart(1, 4), |cluster| {
+        cluster.cli().done(&["topic", "create", TOPIC]);
+        cluster.terminate(5)?;
+        cluster.set_flag(5, "rack", "b")?;
+        cluster.start_node(5)?;
+        let audit_replicas = || {
+            let topic = cluster.ask(async |admin| Ok(admin.audit_topic().await?))?;
+            anyhow::Ok(topic.map(|topic| topic.partitions[0].replicas.clone()))
+        };
+        eventually("the audit topic", || Ok(audit_replicas()?.is_some()))?;
+        let cli = cluster.cli();
+        cli.done(&["partition", "move", AUDIT_TOPIC, "--to", "2,3,4", "--yes"]);
+        cli.done(&["partition", "balance", "--yes"]);
+        eventually(
+            "a replica in rack b",
+            || Ok(audit_replicas()?.is_some_and(|it| it.contains(&5))),
+        )
     })
 }

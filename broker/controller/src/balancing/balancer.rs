@@ -7,7 +7,7 @@
 use std::{cell::Cell, collections::BTreeMap, fmt};
 
 use tidemark_protocol::{
-    BrokerEpoch, BrokerId, Offset, PartitionEpoch, TimestampMs, TopicPartition, ids::AUDIT_TOPIC,
+    BrokerEpoch, BrokerId, Offset, PartitionEpoch, TimestampMs, TopicPartition,
     messages::BrokerUsage,
 };
 
@@ -221,9 +221,7 @@ impl Balancer {
         let later_ms = now_ms.saturating_add(image.balancing.settings.stay_ms());
         let has_postponed = Cell::new(false);
         let rules = Rules {
-            is_movable: &|topic, id| {
-                &*topic.name != AUDIT_TOPIC && image.is_balanced_automatically(topic, id)
-            },
+            is_movable: &|topic, id| image.is_balanced_automatically(topic, id),
             permits: &|step| {
                 let is_permitted = image.permits_step(step, now_ms);
                 if !is_permitted && step.goal == Goal::Traffic && image.permits_step(step, later_ms)

@@ -372,6 +372,7 @@ impl Planner<'_> {
             && goal > Goal::Traffic
             && self.scales[Resource::Traffic as usize].is_affected(model, shift);
         partition.is_movable
+            && (goal == Goal::LeaderRacks || !partition.moves_only_for_racks)
             && !depends_on_noise
             && from.is_open
             && to.is_open

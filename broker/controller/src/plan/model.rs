@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_protocol::{BrokerId, TopicPartition, messages::BrokerUsage};
+use tidemark_protocol::{BrokerId, TopicPartition, ids::AUDIT_TOPIC, messages::BrokerUsage};
 
 use super::load::{Disk, Load, PartitionLoad, float, small, whole};
 use crate::{
@@ -59,6 +59,8 @@ pub(super) struct PartitionModel<'a> {
     pub(super) replicas: Vec<usize>,
     pub(super) load: PartitionLoad,
     pub(super) is_movable: bool,
+    /// True of the audit topic. Every move writes to it, so moves for its load would cause each other.
+    pub(super) moves_only_for_racks: bool,
 }
 
 /// A possible step.
@@ -146,6 +148,7 @@ impl<'a> Model<'a> {
                     is_movable: replicas.len() == state.replicas.len()
                         && !state.is_reassigning()
                         && is_movable(topic, id),
+                    moves_only_for_racks: &*topic.name == AUDIT_TOPIC,
                     replicas,
                     load: load.partitions.get(&id).copied().unwrap_or_default(),
                 });

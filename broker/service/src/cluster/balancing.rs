@@ -14,7 +14,8 @@ use tidemark_controller::{
 };
 use tidemark_node::balancer::{reports, submit};
 use tidemark_protocol::{
-    ErrorCode, Failure,
+    ErrorCode, Failure, TopicPartition,
+    ids::AUDIT_TOPIC,
     limits::REQUEST_PARTITIONS_MAX,
     messages::{
         BalancerMove, BalancerRequest, BalancerResponse, BrokerUsage, ExplainedMove, Operation,
@@ -46,6 +47,8 @@ pub async fn plan_balance(
     let (image, mut response) = (broker.image(), PlanBalanceResponse::default());
     let mut selected = partitions_of(&broker, &image, &request.topics)?;
     if request.topics.is_empty() {
+        // It is not listed, but has to span the racks like any topic.
+        selected.extend(image.topic(AUDIT_TOPIC).map(|topic| TopicPartition::from((topic.id, 0))));
         let (settings, count) = (image.balancing().settings(), selected.len());
         let excluded = image.topics().filter(|topic| settings.excludes(&topic.name));
         let excluded: BTreeSet<_> = excluded.map(|topic| topic.id).collect();

@@ -8,7 +8,7 @@ use tidemark_controller::{
     balancing::{Cancellation, ChangeBalancing, Move, Pause, State},
     plan::{self, Goal, Kind, Load},
 };
-use tidemark_protocol::{BrokerId, TopicPartition, messages::BalancerRequest};
+use tidemark_protocol::{BrokerId, TopicPartition, ids::AUDIT_TOPIC, messages::BalancerRequest};
 
 use self::world::{DAY_MS, GIB, World};
 use super::rig::Rig;
@@ -114,6 +114,21 @@ fn replicas_that_share_a_rack_are_spread_although_the_brokers_are_even() {
     assert!(ids.iter().all(|id| spans_all(&world.rig.partition(*id).replicas)));
     assert!(world.begun[0].step.to_string().contains("has 2 replicas"));
     world.stays_still(20);
+}
+
+#[test]
+fn the_audit_topic_moves_only_to_span_the_racks() {
+    let mut world = World::new(1);
+    (0..6).for_each(|_| world.add_broker(1_000 * GIB));
+    world.add_topic(AUDIT_TOPIC, 1, (GIB, 4 << 20));
+    let id = world.rig.ids(AUDIT_TOPIC)[0];
+    reassign(&mut world.rig, id, &[1, 4, 2]);
+    world.rig.catch_up(id);
+    world.switch(true, 4);
+    world.converge();
+    let replicas = world.rig.partition(id).replicas.clone();
+    assert!((0..3).all(|rack| replicas.iter().any(|id| id % 3 == rack)), "{replicas:?}");
+    assert_eq!(world.begun.len(), 1);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use crate::{
     exit::{CliError, Exit},
     format::output,
     moves::{self, Move, Pace, Plan, Status},
-    placement::{Partition, Selection},
+    placement::{Partition, Selection, partitions_of},
     session::Session,
 };
 
@@ -164,9 +164,17 @@ pub(super) async fn balance(session: &Session, args: BalanceArgs) -> Result<Exit
     let admin = session.admin().await?;
     let selections: Result<Vec<Selection>, _> =
         args.topics.iter().map(|name| name.parse::<Selection>()).collect();
-    let chosen = super::selected_for_change(&admin, &selections.map_err(CliError::usage)?).await?;
-    let sizes = moves::progress(&admin, &chosen).await?;
+    let selections = selections.map_err(CliError::usage)?;
+    let mut chosen = super::selected_for_change(&admin, &selections).await?;
     let balanced = admin.plan_balance(args.topics).await?;
+    if selections.is_empty()
+        && let Some(audit) = admin.audit_topic().await?
+        && balanced.moves.iter().any(|planned| planned.partition.topic_id == audit.id)
+    {
+        // The list of all topics omits it.
+        chosen.extend(partitions_of(&audit));
+    }
+    let sizes = moves::progress(&admin, &chosen).await?;
     balanced.notes.iter().for_each(output::note);
     let planned = explained(balanced.moves, &chosen, &sizes);
     let plan = Plan::new(planned, args.consent.dry_run);
@@ -281,7 +289,7 @@ mod tests {
     use clap::Parser as _;
 
     use super::*;
-    use crate::placement::{partitions_of, tests::topic};
+    use crate::placement::tests::topic;
 
     #[derive(Debug, clap::Parser)]
     struct Alone {
