@@ -3,6 +3,7 @@
 
 pub mod compactor;
 pub mod deleted_files;
+pub mod free_memory;
 pub mod journal;
 pub mod log_clock;
 pub mod maintenance;

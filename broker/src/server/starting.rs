@@ -21,7 +21,7 @@ use tidemark_node::{
     repair::{self, damage_watch, leader_handoff, move_verifier, scrubber},
     replicas::{IsrChanges, copying},
     upkeep::{
-        compactor, deleted_files, journal, log_clock,
+        compactor, deleted_files, free_memory, journal, log_clock,
         maintenance::{self, Maintenance},
     },
 };
@@ -182,6 +182,7 @@ impl Server {
         tasks.spawn("disk-watch", watching);
         tasks.spawn("maintenance", self.maintenance().run(shutdown()));
         tasks.spawn("resignation", handover::resign_at(node(), shutdown()));
+        tasks.spawn("free-memory", free_memory::run(node(), shutdown()));
         tasks.spawn("deleted-files", deleted_files::run(disk, shutdown()));
         let data_dir = Arc::clone(&self.data_dir);
         tasks.spawn("directory-version", directory_version::run(node(), data_dir, shutdown()));

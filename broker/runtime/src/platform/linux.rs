@@ -51,3 +51,13 @@ pub(crate) fn machine_memory_bytes() -> u64 {
 pub fn open_files_max(limit: Rlimit) -> Option<u64> {
     limit.maximum
 }
+
+/// Returns the allocator's free pages to the operating system. Only glibc keeps them.
+#[cfg_attr(target_env = "gnu", expect(unsafe_code, reason = "no crate wraps `malloc_trim`"))]
+pub fn release_free_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes no pointer, locks each heap, and touches only memory that is free.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

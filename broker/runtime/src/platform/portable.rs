@@ -51,3 +51,6 @@ pub fn open_files_max(limit: Rlimit) -> Option<u64> {
     let accepted = limit.maximum.map_or(OPEN_MAX, |maximum| maximum.min(OPEN_MAX));
     limit.current.map(|current| current.max(accepted))
 }
+
+/// The allocator of macOS returns free pages by itself.
+pub fn release_free_memory() {}

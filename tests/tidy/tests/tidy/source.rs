@@ -40,7 +40,11 @@ fn files_are_short_and_say_what_they_are() {
 
 #[test]
 fn unsafe_stays_in_the_files_that_need_it() {
-    let allowed = ["storage/src/disk/", "client/cli/core/src/commands/consume/reader/linux.rs"];
+    let allowed = [
+        "storage/src/disk/",
+        "broker/runtime/src/platform/linux.rs",
+        "client/cli/core/src/commands/consume/reader/linux.rs",
+    ];
     for path in tracked(".rs").iter().filter(|path| !path.starts_with("tests/")) {
         let has = read(path).contains(concat!("unsafe", " {"));
         assert!(!has || allowed.iter().any(|folder| path.starts_with(folder)), "unsafe in {path}");
