@@ -96,6 +96,9 @@ fn letters_wait_for_their_topic_and_operators_see_why() -> Result<()> {
             0,
             &["Why delivery has stopped", "does not exist"],
         );
+        cli.run(&words("group alter mailer --dead-letters jobs")).says(&["needs another topic"]);
+        let jobs = cli.done(&words("topic describe jobs"));
+        ensure!(!jobs.text().contains("deadletterqueue"), "a refusal has changed the topic");
         work(&cli, "keeper", "exit 65", &[]);
         eventually("the metrics", || Ok(assert_exposed(cluster, "tidemark_queue_").is_ok()))?;
         let page: Value = serde_json::from_str(

@@ -172,13 +172,21 @@ pub(super) async fn run(session: &Session, args: AlterArgs) -> Result<Exit, CliE
     if let Some(delay) = args.delay {
         require_retention(&admin, &args.group, delay).await?;
     }
-    if let Some(topic) = &args.dead_letters {
-        prepare_dead_letters(&admin, topic).await?;
-    }
+    let undo = match &args.dead_letters {
+        Some(topic) => prepare_dead_letters(&admin, topic).await?,
+        None => None,
+    };
     let names: Vec<_> = changes.keys().cloned().collect();
     // The usual hint for a wrong setting is about topics.
     let without_hint = |error| CliError { hint: None, ..CliError::from(error) };
-    let after = admin.alter_queue(&args.group, changes).await.map_err(without_hint)?;
+    let altered = admin.alter_queue(&args.group, changes).await;
+    if altered.as_ref().is_err_and(|error| !error.is_indeterminate())
+        && let (Some(topic), Some(undo)) = (&args.dead_letters, undo)
+        && let Err(error) = admin.alter_topic(topic, undo).await
+    {
+        output::note(format_args!("topic {topic} still has {ACCEPTS_DEAD_LETTERS}=true: {error}"));
+    }
+    let after = altered.map_err(without_hint)?;
     let value = |settings: &QueueSettingsResponse, name: &str| {
         settings.given.get(name).or(settings.defaults.get(name)).cloned().unwrap_or_default()
     };
@@ -201,16 +209,24 @@ async fn require_retention(admin: &Admin, group: &str, delay: Duration) -> Resul
     Ok(())
 }
 
-/// Makes sure that the topic exists and accepts dead letters.
-async fn prepare_dead_letters(admin: &Admin, topic: &str) -> Result<(), CliError> {
+/// Makes sure that the topic exists and accepts dead letters. Returns how to undo a change of its settings.
+async fn prepare_dead_letters(
+    admin: &Admin,
+    topic: &str,
+) -> Result<Option<TopicChanges>, CliError> {
     match admin.describe_topic(topic).await {
         Ok(described) => {
             // A user who may not see the settings learns from the broker if the topic does not accept them.
-            let mut settings = described.settings.iter();
-            let accepts = settings.any(|it| it.name == ACCEPTS_DEAD_LETTERS && it.value == "true");
-            if !accepts && !described.settings.is_empty() {
-                let set = [(ACCEPTS_DEAD_LETTERS.to_owned(), "true".to_owned())].into();
-                admin.alter_topic(topic, TopicChanges { set, ..TopicChanges::default() }).await?;
+            let own = described.settings.iter().find(|it| it.name == ACCEPTS_DEAD_LETTERS);
+            if own.is_none_or(|it| it.value != "true") && !described.settings.is_empty() {
+                let set = |value: &str| TopicChanges {
+                    set: [(ACCEPTS_DEAD_LETTERS.to_owned(), value.to_owned())].into(),
+                    ..TopicChanges::default()
+                };
+                let unset = vec![ACCEPTS_DEAD_LETTERS.to_owned()];
+                let reset = TopicChanges { unset, ..TopicChanges::default() };
+                admin.alter_topic(topic, set("true")).await?;
+                return Ok(Some(own.map_or(reset, |it| set(&it.value))));
             }
         }
         Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
@@ -225,5 +241,5 @@ async fn prepare_dead_letters(admin: &Admin, topic: &str) -> Result<(), CliError
         }
         Err(error) => return Err(error.into()),
     }
-    Ok(())
+    Ok(None)
 }
