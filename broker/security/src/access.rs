@@ -188,7 +188,7 @@ impl Caller {
     /// Why the caller may not do it, and how an administrator can allow it.
     pub fn refusal(&self, operation: Operation, resource: Resource<'_>) -> Failure {
         let Some(user) = self.identity.name() else {
-            let message = "authentication required: this cluster does not accept anonymous clients";
+            let message = "authentication required: no ACL allows this to anonymous clients";
             return Failure::new(ErrorCode::NotAuthenticated, message);
         };
         let asked = in_words(operation, resource);

@@ -41,6 +41,7 @@ pub struct DescribeBucketResponse {
     /// `unprotected` partitions.
     pub lag_ms: u64,
     /// All partitions of listed topics that it leads, so that a client can tell whether every one has a leader.
+    /// The first unfenced broker adds the leaderless partitions with `copy_to_bucket=false`.
     pub led_partitions: u32,
     /// Those that it copies.
     pub partitions: u32,

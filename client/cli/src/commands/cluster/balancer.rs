@@ -26,8 +26,7 @@ const RECENT_MOVES: usize = 20;
 ///
 /// The balancer evens out disk use and traffic, fills new brokers and relieves nearly full ones, with
 /// throttled moves. It is off by default, and pauses while the cluster is unhealthy or restarting.
-/// Without options, this shows its state and why it made each recent move. An upgraded cluster needs
-/// `tidemark cluster upgrade` first.
+/// Without options, this shows its state and why it made each recent move.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
