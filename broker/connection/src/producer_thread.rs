@@ -22,8 +22,8 @@ use tokio_util::context::TokioContext;
 
 use crate::{Closed, Connection, ProtocolHandler};
 
-/// Each takes five descriptors. The requests of further producers queue up, and share their hand-offs.
-const THREADS_MAX: usize = 8;
+/// Four for the thread's runtime, and a second one for the socket.
+const DESCRIPTORS_PER_THREAD: u64 = 5;
 /// A connection is busy with this many consecutive writes in one tick, which lasts at most 5 s.
 const BUSY_WRITES: usize = 100;
 
@@ -81,9 +81,12 @@ struct ProducerThread {
 }
 
 impl ProducerThreads {
-    /// Allows as many as there are network threads. The simulator gets none.
-    pub fn new(tasks: Tasks, network_threads: usize) -> Self {
-        let count = if tasks.sandbox.is_some() { 0 } else { network_threads.min(THREADS_MAX) };
+    /// Allows as many as there are network threads, within `descriptors`. The requests of further producers queue
+    /// up, and share their hand-offs. The simulator gets none.
+    pub fn new(tasks: Tasks, network_threads: u32, descriptors: u64) -> Self {
+        let count = u64::from(network_threads).min(descriptors / DESCRIPTORS_PER_THREAD);
+        let count = usize::try_from(count).expect("it is bounded");
+        let count = if tasks.sandbox.is_some() { 0 } else { count };
         Self { tasks, free: Arc::new(Semaphore::new(count)) }
     }
 

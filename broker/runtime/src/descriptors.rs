@@ -9,6 +9,7 @@ use rustix::process::{Resource, getrlimit};
 const SEGMENTS_MAX: u64 = 24_000;
 const NODES_MAX: u64 = 256;
 const MONITORING_MAX: u64 = 256;
+const PRODUCER_THREADS_MAX: u64 = 40;
 const OTHERS_MAX: u64 = 512;
 
 /// The most descriptors for each purpose.
@@ -17,6 +18,8 @@ pub struct Shares {
     pub segments: u64,
     /// Deleted files that wait to be closed off the hot path.
     pub deleted: u64,
+    /// The threads that busy producers get.
+    pub producer_threads: u64,
     /// Connections of the data ports. `max_connections` may allow fewer.
     pub clients: u64,
     /// Further connections that only other nodes may use.
@@ -41,9 +44,11 @@ impl Shares {
     fn of(limit: u64) -> Self {
         let segments = SEGMENTS_MAX.min(limit / 2);
         let (nodes, monitoring) = (NODES_MAX.min(limit / 32), MONITORING_MAX.min(limit / 32));
-        let deleted = segments / 8;
-        let clients = limit - segments - deleted - nodes - monitoring - OTHERS_MAX.min(limit / 8);
-        Self { segments, deleted, clients, nodes, monitoring }
+        let optional = segments / 8;
+        let producer_threads = PRODUCER_THREADS_MAX.min(optional / 4);
+        let deleted = optional - producer_threads;
+        let clients = limit - segments - optional - nodes - monitoring - OTHERS_MAX.min(limit / 8);
+        Self { segments, deleted, producer_threads, clients, nodes, monitoring }
     }
 }
 
@@ -55,13 +60,21 @@ mod tests {
     fn the_usual_limits_are_divided() {
         assert_eq!(
             Shares::of(1024),
-            Shares { segments: 512, deleted: 64, clients: 256, nodes: 32, monitoring: 32 }
+            Shares {
+                segments: 512,
+                deleted: 48,
+                producer_threads: 16,
+                clients: 256,
+                nodes: 32,
+                monitoring: 32
+            }
         );
         let divided = [20, 96, 900].map(|needed| Shares::of(1024).with_nodes(needed));
         assert_eq!(divided.map(|it| (it.clients, it.nodes)), [(256, 32), (192, 96), (128, 160)]);
         let large = Shares {
             segments: 24_000,
-            deleted: 3_000,
+            deleted: 2_960,
+            producer_threads: 40,
             clients: 37_512,
             nodes: 256,
             monitoring: 256,

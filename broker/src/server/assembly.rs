@@ -33,6 +33,7 @@ use tidemark_protocol::{DirectoryId, messages::WantedState};
 use tidemark_runtime::{
     clock::Clock,
     config::{NodeConfig, listeners::Listener},
+    descriptors::Shares,
     disk::waits::DiskWaits,
     disk::{Disk, Journal, SegmentFiles, watch::DiskWatch},
     health::{Health, Reason},
@@ -273,9 +274,11 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
     let (slots, read_buffers) =
         (ConnectionSlots::default(), BufferPool::new(Arc::clone(&node.memory)));
     let registry = Arc::new(Registry::new(Arc::clone(&coordinators)));
-    let network_threads = node.config.network_threads as usize;
+    let descriptors = Shares::current().producer_threads;
+    let producer_threads =
+        ProducerThreads::new(node.tasks.clone(), node.config.network_threads, descriptors);
     let broker = Broker {
-        producer_threads: ProducerThreads::new(node.tasks.clone(), network_threads),
+        producer_threads,
         registry,
         queues: Arc::new(Queues::new(Arc::clone(&node), Arc::clone(&coordinators))),
         node,

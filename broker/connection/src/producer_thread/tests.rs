@@ -95,7 +95,7 @@ impl ProtocolHandler for Handler {
     }
 }
 
-/// A broker with one producer thread.
+/// A broker with descriptors for one producer thread.
 struct Rig {
     threads: ProducerThreads,
     disk: Arc<Disk>,
@@ -106,7 +106,7 @@ impl Rig {
     fn new() -> Self {
         let (hang, recovers) = blocking::channel();
         Self {
-            threads: ProducerThreads::new(Tasks::new(tasks::Shutdown::new()), 1),
+            threads: ProducerThreads::new(Tasks::new(tasks::Shutdown::new()), 8, 9),
             disk: Arc::new(Disk { has_hung: Notify::new(), recovers: Mutex::new(recovers) }),
             _hang: hang,
         }
