@@ -2,7 +2,8 @@
 //! retry, and what to report. It does no I/O; the controller client makes the attempts.
 //!
 //! Invariant: once an attempt may have taken effect, the request ends with the controller's decision
-//! or with `Timeout`. Clients take the other transient errors to mean that nothing was changed.
+//! or with `Timeout`. Clients take the other transient errors to mean that nothing was changed, so
+//! whatever loses track of an attempt, a controller or a connection, reports `Timeout`.
 
 use tidemark_protocol::{ErrorCode, Failure, NodeId, quantity::millis};
 
@@ -50,17 +51,6 @@ impl Attempts {
         } else {
             last
         }
-    }
-}
-
-/// The failure of an attempt that has reached a controller, or was sent to one. A controller that is
-/// deposed or stops gives up its uncommitted entries, but its successor may still commit them.
-pub(crate) fn after_delivery(failure: Failure) -> Failure {
-    match failure.code {
-        ErrorCode::NotController | ErrorCode::NotReady => {
-            Failure::new(ErrorCode::Timeout, failure.message)
-        }
-        _ => failure,
     }
 }
 

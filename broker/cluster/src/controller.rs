@@ -159,7 +159,9 @@ impl ControllerHandle {
         sender: FeatureLevel,
         command: Command,
     ) -> Result<Committed, Failure> {
-        self.ask(|reply| Message::Command { sender, command, reply }).await?
+        let decision = self.submit(|reply| Message::Command { sender, command, reply })?;
+        // The command may be in the log.
+        decision.await.map_err(|_dropped| Failure { code: ErrorCode::Timeout, ..closed() })?
     }
 
     /// Proposes a submission that is not a command, if this is the active controller. Does not wait
@@ -231,16 +233,22 @@ impl ControllerHandle {
         &self,
         message: impl FnOnce(oneshot::Sender<T>) -> Message,
     ) -> Result<T, Failure> {
+        self.submit(message)?.await.map_err(|_dropped| closed())
+    }
+
+    fn submit<T>(
+        &self,
+        message: impl FnOnce(oneshot::Sender<T>) -> Message,
+    ) -> Result<oneshot::Receiver<T>, Failure> {
         let (reply, answer) = oneshot::channel();
         match self.inbox.try_send(Box::new(message(reply))) {
-            Ok(()) => {}
+            Ok(()) => Ok(answer),
             Err(TrySendError::Full(_)) => {
                 let text = format!("the controller's queue is full ({INBOX_MAX} messages)");
-                return Err(Failure::new(ErrorCode::Overloaded, text));
+                Err(Failure::new(ErrorCode::Overloaded, text))
             }
-            Err(TrySendError::Disconnected(_)) => return Err(closed()),
+            Err(TrySendError::Disconnected(_)) => Err(closed()),
         }
-        answer.await.map_err(|_dropped| closed())
     }
 
     fn tell(&self, message: Message) {

@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use crate::{
-    attempts::{Attempts, after_delivery},
+    attempts::Attempts,
     controller::{Committed, ControllerHandle},
     peers::Peers,
 };
@@ -117,13 +117,11 @@ impl ControllerClient {
             let leader = known.map_err(|failure| attempts.outcome(failure))?;
             let attempt = async {
                 match self.local.as_ref().filter(|_| leader == self.me) {
-                    Some(local) => {
-                        local.propose(submission.clone()).await.map_err(after_delivery)?;
-                    }
+                    Some(local) => local.propose(submission.clone()).await?,
                     None => drop(self.submit(leader, submission, wait).await?),
                 }
                 let done = images.wait_for(|image| is_done(image)).await;
-                done.map(drop).map_err(|_closed| after_delivery(stopping()))
+                done.map(drop).map_err(|_closed| Failure { code: ErrorCode::Timeout, ..stopping() })
             };
             let limit = Duration::from_millis(attempts.timeout_ms(millis(began.elapsed())));
             let outcome = timeout(limit, attempt).await.unwrap_or_else(|_| Err(undecided()));
@@ -161,8 +159,7 @@ impl ControllerClient {
             && let Some(local) = &self.local
         {
             let deciding = local.command(local.level, command.clone());
-            let decision = timeout(wait, deciding).await.map_err(|_elapsed| undecided())?;
-            return decision.map_err(after_delivery);
+            return timeout(wait, deciding).await.unwrap_or_else(|_elapsed| Err(undecided()));
         }
         let response = self.submit(leader, &Submission::Command(command.clone()), wait).await?;
         let ControllerCommandResponse { answer, metadata_index } = response;
@@ -183,7 +180,8 @@ impl ControllerClient {
         let timeout_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
         let request = ControllerCommandRequest { command: submission.encode(), timeout_ms };
         let api = ControllerCommandRequest::API.number();
-        match self.peers.connection_for(leader, api).await?.ask(&request, wait).await {
+        let peer = self.peers.connection_for(leader, api).await?;
+        match peer.ask(&request, wait).await {
             Ok((response, _payload)) => Ok(response),
             Err(failure) if failure.message.contains(UNDECODABLE) => {
                 let level = submission.controller_level();
@@ -192,7 +190,10 @@ impl ControllerClient {
                 );
                 Err(Failure::new(ErrorCode::InvalidRequest, message))
             }
-            Err(failure) => Err(after_delivery(failure)),
+            Err(failure) if failure.code == ErrorCode::NotReady && peer.is_closed() => {
+                Err(Failure { code: ErrorCode::Timeout, ..failure })
+            }
+            Err(failure) => Err(failure),
         }
     }
 }
@@ -243,31 +244,33 @@ mod tests {
         answers.join().unwrap();
     }
 
-    /// The error of a deletion during which the quorum is lost, after or before it reaches the controller.
-    async fn error_without_a_quorum(is_delivered: bool) -> ErrorCode {
-        let (elect, leader) = watch::channel(is_delivered.then_some(1));
+    /// The error of a deletion whose controller ends it in this way, and then has no successor.
+    async fn error_without_a_quorum(answer: Option<Failure>) -> ErrorCode {
+        let (elect, leader) = watch::channel(Some(1));
         let (local, inbox) = testing::controller(leader.clone());
         let addresses = Addresses::new(BTreeMap::<NodeId, String>::new(), local.images());
         let (peers, _losses) = Peers::new(Tasks::new(Shutdown::new()), addresses);
         let controller = thread::spawn(move || {
-            if is_delivered {
-                let (_command, reply) = inbox.next();
-                elect.send_replace(None);
-                // On a slow machine, the attempt may have timed out.
-                drop(reply.send(Err(Failure::new(ErrorCode::NotController, "deposed"))));
+            let (_command, reply) = inbox.next();
+            // The end of the channel ends the wait for a successor.
+            elect.send_replace(None);
+            drop(elect);
+            if let Some(failure) = answer {
+                reply.send(Err(failure)).unwrap();
             }
-            elect
         });
         let command = Command::DeleteTopic(DeleteTopic::by_name("orders"));
         let control = ControllerClient::new(1, Some(local), peers, leader);
-        let outcome = control.command(command, Duration::from_millis(500)).await;
+        let outcome = control.command(command, Duration::from_mins(1)).await;
         controller.join().unwrap();
         outcome.unwrap_err().code
     }
 
     #[tokio::test]
-    async fn a_lost_quorum_is_a_refusal_only_if_no_controller_got_the_command() {
-        assert_eq!(error_without_a_quorum(true).await, ErrorCode::Timeout);
-        assert_eq!(error_without_a_quorum(false).await, ErrorCode::NotController);
+    async fn a_lost_quorum_is_a_refusal_only_if_no_controller_has_accepted_the_command() {
+        assert_eq!(error_without_a_quorum(Some(undecided())).await, ErrorCode::Timeout);
+        assert_eq!(error_without_a_quorum(None).await, ErrorCode::Timeout);
+        let refusal = Failure::new(ErrorCode::NotController, "another node leads");
+        assert_eq!(error_without_a_quorum(Some(refusal)).await, ErrorCode::NotReady);
     }
 }

@@ -35,7 +35,7 @@ use self::{
     levels::ControllerReports,
     maintenance::Maintenance,
     pending::{Pending, PendingAnswer},
-    refusal::{below_minimum, not_controller, not_proposed},
+    refusal::{abandoned, below_minimum, not_controller, not_proposed},
     sessions::Sessions,
     upgrade::UpgradeTimer,
 };
@@ -560,15 +560,15 @@ impl<Q: Quorum> ControllerMachine<Q> {
     fn refuse_pending(&mut self, failure: &Failure, effects: &mut Vec<ControllerEffect>) {
         let Some(mut active) = self.active.take() else { return };
         self.wants_flush = false;
-        let abandoned = active.pending.abandon().map(|waiting| match waiting {
+        let answers = active.pending.abandon().map(|waiting| match waiting {
             PendingAnswer::Command { token, .. } => {
-                ControllerEffect::Answer { token, outcome: Err(failure.clone()) }
+                ControllerEffect::Answer { token, outcome: Err(abandoned(failure)) }
             }
             PendingAnswer::Heartbeat { token, .. } => {
                 ControllerEffect::HeartbeatAnswer { token, outcome: Err(failure.clone()) }
             }
         });
-        effects.extend(abandoned);
+        effects.extend(answers);
     }
 
     fn fail(&mut self, error: &str, effects: &mut Vec<ControllerEffect>) -> Failure {

@@ -24,6 +24,14 @@ pub fn leader_hint(failure: &Failure) -> Option<NodeId> {
     id.parse().ok().filter(|_| failure.code == ErrorCode::NotController)
 }
 
+/// The error for a command that may be in the log. `NotController` would say that it had no effect.
+pub(super) fn abandoned(cause: &Failure) -> Failure {
+    if cause.code != ErrorCode::NotController {
+        return cause.clone();
+    }
+    Failure::new(ErrorCode::Timeout, "the controller lost its leadership before the commit")
+}
+
 pub(super) fn not_proposed(error: &ProposeError, leader: Option<NodeId>) -> Failure {
     let code = match error {
         ProposeError::NotLeader => return not_controller(leader),

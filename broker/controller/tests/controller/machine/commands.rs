@@ -74,7 +74,7 @@ fn a_leader_decides_only_after_it_has_applied_an_entry_of_its_term() {
 }
 
 #[test]
-fn a_deposed_leader_refuses_pending_commands_and_drops_uncommitted_decisions() {
+fn a_deposed_leader_abandons_pending_commands_and_drops_uncommitted_decisions() {
     let mut rig = Rig::with_brokers(1);
     rig.create("kept", 1, 1);
     rig.control.set_mode(Mode::Holds);
@@ -86,7 +86,7 @@ fn a_deposed_leader_refuses_pending_commands_and_drops_uncommitted_decisions() {
     rig.tick();
     for token in [lost, refused] {
         let failure = rig.answer(token).unwrap().unwrap_err();
-        assert_eq!((failure.code, leader_hint(&failure)), (ErrorCode::NotController, Some(7)));
+        assert_eq!(failure.code, ErrorCode::Timeout, "the next leader may commit it");
     }
     let failure = rig.run(create("lost", 1, 1)).unwrap_err();
     assert_eq!(leader_hint(&failure), Some(7));
