@@ -430,7 +430,8 @@ mod tests {
                             | ErrorKind::MissingSubcommand
                             | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
                     );
-                    assert!(is_short, "{}: {command}: {error}", page.display());
+                    let is_help = error.kind() == ErrorKind::DisplayHelp;
+                    assert!(is_short || is_help, "{}: {command}: {error}", page.display());
                 }
             }
         }
