@@ -5,7 +5,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use tidemark_controller::{Answer, Command, Image, Submission};
+use tidemark_controller::{Answer, Command, FeatureLevel, Image, Submission};
 use tidemark_protocol::{
     ErrorCode, Failure, NodeId,
     api::Request,
@@ -20,6 +20,7 @@ use tokio::{
 use crate::{
     attempts::Attempts,
     controller::{Committed, ControllerHandle},
+    peer::Peer,
     peers::Peers,
 };
 
@@ -190,10 +191,22 @@ impl ControllerClient {
                 );
                 Err(Failure::new(ErrorCode::InvalidRequest, message))
             }
-            Err(failure) if failure.code == ErrorCode::NotReady && peer.is_closed() => {
+            Err(failure) if self.may_be_abandoned(&failure, &peer) => {
                 Err(Failure { code: ErrorCode::Timeout, ..failure })
             }
             Err(failure) => Err(failure),
+        }
+    }
+
+    /// Whether the controller may have accepted a submission, although the error says otherwise.
+    fn may_be_abandoned(&self, failure: &Failure, peer: &Peer) -> bool {
+        match failure.code {
+            ErrorCode::NotReady => peer.is_closed(),
+            // A controller of 0.5.0 says this too when it is deposed with the command in its log.
+            ErrorCode::NotController => {
+                self.peers.addresses().images.borrow().feature_level() < FeatureLevel::V6
+            }
+            _ => false,
         }
     }
 }
