@@ -2,7 +2,7 @@
 //!
 //! Commands arrive through a bounded mailbox, the outcomes of flushes through a second channel.
 //! Each pass handles everything that has arrived, and then queues the logs for the next commit. It
-//! never waits for a socket. Whatever touches a file is left to the shard's own thread; see [`executor`].
+//! never waits for a socket. Network threads leave whatever touches a file to the shard's own thread; see [`executor`].
 
 mod candidacy;
 mod closing;

@@ -3,7 +3,7 @@
 //! Appending a batch costs less than two context switches. A submitter therefore tries the shard's
 //! lock, and if it succeeds it is the *combiner*: it executes all queued commands, up to the first
 //! one that may touch a file. The shard's own thread executes that command and all timers. Several
-//! shards share that thread.
+//! shards share that thread. A combiner that serves only one producer also writes batches to files.
 //!
 //! Invariant: [`Shard::combine`] touches no file. Network threads call it, and they must keep serving
 //! heartbeats and health checks while the disk hangs. The simulator checks this in every pass.
