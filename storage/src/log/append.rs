@@ -5,10 +5,7 @@
 //! therefore never see an offset before its bytes. Small batches may go to the
 //! [write cache](super::write_cache) first.
 
-use std::{
-    ops::Range,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use smallvec::SmallVec;
 use tidemark_protocol::{
@@ -29,14 +26,6 @@ use crate::{
 /// Maximum number of offsets in a segment, as in Kafka, whose tools store segment-relative offsets
 /// in 31 bits.
 const SEGMENT_OFFSETS_MAX: u64 = i32::MAX as u64;
-
-/// The size of the page cache's folios that [`padding`] aims at.
-const FOLIO_BYTES: u64 = 64 << 10;
-/// Shorter writes span too few pages to gain from padding.
-const PADDED_BYTES_MIN: u64 = 12 << 10;
-/// An fsync writes the last padding too, so it may add only one byte to this many.
-const UNSYNCED_BYTES_PER_ZERO: u64 = 8;
-static ZEROS: &[u8] = &[0; 64 << 10];
 
 /// One value per batch of an append. Most appends have one batch, and do not allocate.
 type PerBatch<T> = SmallVec<T, 2>;
@@ -193,10 +182,7 @@ impl<D: Disk> Log<D> {
         if file.begins_append_period(now_ms) {
             file.check_page_before(start);
         }
-        let dirty = self.dirty.last().filter(|dirty| Arc::ptr_eq(&dirty.segment, &segment));
-        let unsynced_bytes = dirty.map_or(0, |dirty| start - dirty.from) + bytes;
-        let zeros = padding(start..start + bytes, unsynced_bytes, file.file.len());
-        if let Err(error) = copy(&file, start, placed, zeros) {
+        if let Err(error) = copy(&file, start, placed) {
             if self.leave_unreadable_tail(&file, start) {
                 return self.write(placed, bytes, next_offset, now_ms);
             }
@@ -382,45 +368,14 @@ impl<'a> PlacedBatch<'a> {
     }
 }
 
-/// The zeros to write behind `range`. Linux gives a write the largest aligned folios that it fills, so
-/// unpadded batches get many small ones, each of which is allocated, written back and freed separately.
-fn padding(range: Range<u64>, unsynced_bytes: u64, file_bytes: u64) -> &'static [u8] {
-    let begins_folio = range.start.next_multiple_of(FOLIO_BYTES) < range.end;
-    let zeros = range.end.next_multiple_of(FOLIO_BYTES).min(file_bytes) - range.end;
-    let is_worthwhile = begins_folio
-        && range.end - range.start >= PADDED_BYTES_MIN
-        && zeros * UNSYNCED_BYTES_PER_ZERO <= unsynced_bytes;
-    if is_worthwhile { &ZEROS[..usize::try_from(zeros).expect("below a folio")] } else { &[] }
-}
-
 /// Copies batches into the file. A batch that is torn by a crash fails its CRC check.
 fn copy<D: Disk>(
     file: &OpenFile<D>,
     start: u64,
     placed: &[PlacedBatch<'_>],
-    padding: &[u8],
 ) -> Result<(), DiskError> {
     let headers: PerBatch<_> = placed.iter().map(PlacedBatch::header).collect();
     let payloads = placed.iter().map(|placed| &placed.batch.bytes()[BatchHeader::BYTES..]);
     let parts = headers.iter().zip(payloads).flat_map(|(header, payload)| [header, payload]);
-    let parts = parts.chain((!padding.is_empty()).then_some(padding));
     file.file.append_at(start, &parts.collect::<SmallVec<_, 4>>())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_long_write_that_begins_a_folio_long_after_a_sync_is_padded() {
-        for (range, unsynced_bytes, zeros) in [
-            (60_000..76_000, 1 << 20, 131_072 - 76_000),
-            (60_000..76_000, 76_000, 0),
-            (65_000..66_000, 1 << 20, 0),
-            (70_000..86_000, 1 << 20, 0),
-            (130_000..146_000, 1 << 20, 150_000 - 146_000),
-        ] {
-            assert_eq!(padding(range.clone(), unsynced_bytes, 150_000).len(), zeros, "{range:?}");
-        }
-    }
 }
