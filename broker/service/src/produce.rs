@@ -153,8 +153,14 @@ struct Producer<'a> {
     protocol: Protocol,
 }
 
-/// A partition, its batches, and the schemas that they still have to be validated against.
-type Admitted = (Arc<PartitionView>, Batches, Option<SchemaRules>);
+/// Batches that have passed the checks of [`admit`].
+struct Admitted {
+    view: Arc<PartitionView>,
+    batches: Batches,
+    /// What the batches still have to be validated against.
+    schema_rules: Option<SchemaRules>,
+    topic_durability: TopicDurability,
+}
 
 enum Submitted {
     Refused(BatchRejection),
@@ -180,6 +186,7 @@ pub async fn begin(
     session: &mut ProduceSession,
 ) -> Producing {
     broker.activity().needs_leaders();
+    session.has_written_through = false;
     let refusals = &session.refusals;
     let mut queued_at = produce.received_at;
     let led = produce.partition_data.iter().map(|data| broker.partitions.led(data.partition));
@@ -205,20 +212,23 @@ pub async fn begin(
         } else if expansion.take_yield() {
             yield_now().await;
         }
-        if let Ok((_, batches, Some(rules))) = &admitted
+        if let Ok(Admitted { batches, schema_rules: Some(rules), .. }) = &admitted
             && let Some(topic) = image.topic_by_id(id.topic_id)
             && let Err(refusal) =
                 Box::pin(validate_schemas(broker, topic, *rules, batches, is_large)).await
         {
             admitted = Err(refusal);
         }
-        let (view, batches, _) = match admitted {
+        let Admitted { view, batches, topic_durability, .. } = match admitted {
             Ok(admitted) => admitted,
             Err(refusal) => {
                 begun.push((id, data.refuse(refusal, broker, refusals)));
                 continue;
             }
         };
+        // Otherwise the acknowledgement waits for a flush, which makes cached batches safe.
+        session.has_written_through |=
+            produce.acks != Acks::All || topic_durability == TopicDurability::Memory;
         let is_part = |batch: &Batch| batch.header.is_transactional();
         let transactional_id = transactional_id.clone().filter(|_| batches.iter().any(is_part));
         let first = batches.first().map(|batch| &batch.header);
@@ -245,17 +255,7 @@ pub async fn begin(
         };
         begun.push((id, queued));
     }
-    session.has_written_through = writes_through(&image, &begun, produce.acks);
     Producing { partitions: begun, work, replies }
-}
-
-/// Whether a partition acknowledges its batches before the flush that would make cached ones safe.
-fn writes_through(image: &Image, partitions: &[(TopicPartition, Submitted)], acks: Acks) -> bool {
-    partitions.iter().any(|(id, submitted)| {
-        let durability = || image.topic_by_id(id.topic_id).map(|topic| topic.config.durability);
-        matches!(submitted, Submitted::Queued { .. })
-            && (acks != Acks::All || durability() == Some(TopicDurability::Memory))
-    })
 }
 
 /// The timestamp that the broker has assigned to the batch, if any.
@@ -373,7 +373,8 @@ fn admit(
         let message = "transactional batches of several producers cannot be in one request";
         return Err(Failure::new(ErrorCode::InvalidRequest, message).into());
     }
-    Ok((view, batches, SchemaRules::of(&topic.given)))
+    let schema_rules = SchemaRules::of(&topic.given);
+    Ok(Admitted { view, batches, schema_rules, topic_durability: topic.config.durability })
 }
 
 /// The number of records that rejected batches claim to have, for the metrics.
