@@ -16,7 +16,7 @@
 #   BUILDER=debian:bookworm-slim docker compose up --build --detach broker-1 broker-2 broker-3 prometheus
 
 x-broker: &broker
-  image: tidemark:0.5.0
+  image: tidemark:0.6.0
   build:
     context: .
     dockerfile: deploy/Dockerfile

@@ -1,13 +1,13 @@
 # The image of Tidemark: `tidemarkd` and `tidemark` on a slim Debian, without root and without privileges.
 #
-#   docker build --file deploy/Dockerfile --build-arg TIDEMARK_COMMIT=$(git rev-parse --short=8 HEAD) --tag tidemark:0.5.0 .
-#   docker run -p 127.0.0.1:9092:9092 -e TIDEMARK_ADVERTISED_ADDRESS=127.0.0.1:9092 tidemark:0.5.0
+#   docker build --file deploy/Dockerfile --build-arg TIDEMARK_COMMIT=$(git rev-parse --short=8 HEAD) --tag tidemark:0.6.0 .
+#   docker run -p 127.0.0.1:9092:9092 -e TIDEMARK_ADVERTISED_ADDRESS=127.0.0.1:9092 tidemark:0.6.0
 #
 # Without access to a container registry, build the binaries on the host (Debian 12 or older) and copy them in:
 #
 #   cargo build --release --no-default-features
 #   sudo deploy/base-images.sh
-#   docker build --file deploy/Dockerfile --build-arg BUILDER=debian:bookworm-slim --tag tidemark:0.5.0 .
+#   docker build --file deploy/Dockerfile --build-arg BUILDER=debian:bookworm-slim --tag tidemark:0.6.0 .
 
 ARG BUILDER=rust:1.100-bookworm
 

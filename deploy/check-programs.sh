@@ -2,8 +2,8 @@
 # Checks the programs that deploy/packages.sh is about to package: their architecture and version, and that a broker returns
 # what was produced. TLS and zstd are on, because they are the C and assembly code that another compiler has built.
 #
-#   deploy/check-programs.sh DIR x86_64 '0.5.0 (5e227ddc)'
-#   deploy/check-programs.sh DIR aarch64 '0.5.0 (5e227ddc)' qemu-aarch64 -L /usr/aarch64-linux-gnu
+#   deploy/check-programs.sh DIR x86_64 '0.6.0 (5e227ddc)'
+#   deploy/check-programs.sh DIR aarch64 '0.6.0 (5e227ddc)' qemu-aarch64 -L /usr/aarch64-linux-gnu
 set -euo pipefail
 (($# >= 3)) || { echo "usage: $0 DIR ARCH VERSION [EMULATOR...]" >&2 && exit 2; }
 programs=$(realpath "$1") arch=$2 version=$3

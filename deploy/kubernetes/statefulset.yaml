@@ -56,7 +56,7 @@ spec:
             matchLabels: {app.kubernetes.io/name: tidemark}
       containers:
         - name: tidemark
-          image: tidemark:0.5.0
+          image: tidemark:0.6.0
           # Node IDs begin with 1, pods with 0. The first three pods have their own Services; further ones use the headless Service.
           # Standard output has only a banner for interactive use.
           command: ["/bin/sh", "-c"]

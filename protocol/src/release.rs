@@ -4,7 +4,7 @@
 //! `version = "0.1"` and a Git URL keeps resolving.
 
 /// What the programs, the metrics and the packages report. The release scripts read this line.
-pub const VERSION: &str = "0.5.0";
+pub const VERSION: &str = "0.6.0";
 
 /// The text of `--version` after the program's name.
 pub fn with_commit(commit: &str) -> String {

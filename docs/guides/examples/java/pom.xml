@@ -14,7 +14,7 @@
   <version>1</version>
   <properties>
     <java.version>25</java.version>
-    <tidemark.version>0.5.0</tidemark.version>
+    <tidemark.version>0.6.0</tidemark.version>
   </properties>
 
   <dependencies>
