@@ -226,11 +226,8 @@ pub async fn begin(
                 continue;
             }
         };
-        // Otherwise the acknowledgement waits for a flush, which makes cached batches safe.
-        session.has_written_through |=
-            produce.acks != Acks::All || topic_durability == TopicDurability::Memory;
-        let is_part = |batch: &Batch| batch.header.is_transactional();
-        let transactional_id = transactional_id.clone().filter(|_| batches.iter().any(is_part));
+        session.has_written_through |= writes_through(produce.acks, topic_durability);
+        let transactional_id = transactional_id.clone().filter(|_| any_transactional(&batches));
         let first = batches.first().map(|batch| &batch.header);
         let append_time_ms = first.and_then(append_time_ms);
         let request = shard::AppendRequest {
@@ -256,6 +253,15 @@ pub async fn begin(
         begun.push((id, queued));
     }
     Producing { partitions: begun, work, replies }
+}
+
+/// Whether batches are acknowledged before the flush that would make cached ones safe.
+fn writes_through(acks: Acks, durability: TopicDurability) -> bool {
+    acks != Acks::All || durability == TopicDurability::Memory
+}
+
+fn any_transactional(batches: &[Batch]) -> bool {
+    batches.iter().any(|batch| batch.header.is_transactional())
 }
 
 /// The timestamp that the broker has assigned to the batch, if any.
