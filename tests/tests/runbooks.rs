@@ -1,5 +1,10 @@
-//! Runs the procedures in `docs/operations/` on clusters of real processes: a lost disk, a corrupt
-//! replica, a rolling upgrade, and decommissioning a broker.
+//! Runs the procedures in `docs/operations/` on clusters of real processes. The submodules follow the
+//! runbooks word for word, and this file has a lost disk, a corrupt replica, a rolling restart and drains.
+
+mod applications;
+mod brokers;
+mod data;
+mod page;
 
 use std::{
     fs::OpenOptions,

@@ -1,38 +1,13 @@
 //! Every `tidemark` command line in the manual is one that the program accepts.
 
 use clap::error::ErrorKind;
-use tidemark_tidy::repository::{read, tracked_in};
+use tidemark_tidy::{
+    manual::{Mention, mentions},
+    repository::{read, tracked_in},
+};
 
 /// The words at which the shell ends a command.
 const OPERATORS: [&str; 9] = ["|", "||", "&&", "&", ";", ">", ">>", "2>", "<"];
-
-/// A command line, and whether it has to be complete. Prose may name only a command and some flags.
-struct Mention {
-    line: String,
-    is_complete: bool,
-}
-
-fn mentions(page: &str) -> Vec<Mention> {
-    let (mut found, page) = (Vec::new(), page.replace("\\\n", " "));
-    for (index, part) in page.split("```").enumerate() {
-        let is_block = index % 2 == 1;
-        let lines: Vec<_> = if is_block {
-            let has_prompts = part.starts_with("console");
-            let lines = part
-                .lines()
-                .map(str::trim_start)
-                .filter(|_| has_prompts || part.starts_with("sh\n"));
-            lines
-                .filter_map(|line| if has_prompts { line.strip_prefix("$ ") } else { Some(line) })
-                .collect()
-        } else {
-            part.split('`').skip(1).step_by(2).collect()
-        };
-        let lines = lines.into_iter().filter(|line| line.contains("tidemark "));
-        found.extend(lines.map(|line| Mention { line: line.to_owned(), is_complete: is_block }));
-    }
-    found
-}
 
 /// Why the program refuses one of the line's commands.
 fn refusal(Mention { line, is_complete }: &Mention) -> Option<String> {
