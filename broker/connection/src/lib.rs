@@ -190,7 +190,8 @@ impl<D: ProtocolHandler> Connection<D> {
         self.look_at_peer();
         self.begin_requests().await?;
         self.collect_replies();
-        // One of them may complete the authentication, after which an idle client sends nothing.
+        // A completed request may have authenticated the peer, after which an idle client sends
+        // nothing.
         self.look_at_peer();
         if !self.backlog.defers(self.in_flight.is_empty(), || self.stream.unread_bytes()) {
             self.send_queue.send(&mut self.stream, &self.memory.responses)?;
@@ -329,7 +330,7 @@ impl<D: ProtocolHandler> Connection<D> {
                 return Ok(());
             }
             if let Some(peer) =
-                self.unauthenticated.as_mut().filter(|it| it.access == AnonymousAccess::None)
+                self.unauthenticated.as_mut().filter(|peer| peer.access == AnonymousAccess::None)
             {
                 peer.step_at = Instant::now();
             }

@@ -14,7 +14,7 @@ pub(super) const READER_FRAME_BYTES_MAX: usize = 1 << 20;
 const UNAUTHENTICATED_REQUESTS_MAX: usize = 4;
 /// How long such a client may take for each step of its login. Java's consumer takes one step in each poll.
 pub const LOGIN_STEP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take for all of them.
+/// How long such a client may take for all steps of its login.
 pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// Resource limits of one connection.
@@ -36,7 +36,7 @@ pub struct Limits {
 pub(super) struct Unauthenticated {
     /// When `access` last changed.
     since: Instant,
-    /// When it last sent a request after that.
+    /// When the peer last sent a request, not earlier than `since`.
     pub(super) step_at: Instant,
     pub(super) access: AnonymousAccess,
 }

@@ -22,7 +22,7 @@ use tokio_util::context::TokioContext;
 
 use crate::{Closed, Connection, ProtocolHandler};
 
-/// Four for the thread's runtime, and a second one for the socket.
+/// A producer thread needs four descriptors for its runtime, and one for a duplicate of the socket.
 const DESCRIPTORS_PER_THREAD: u64 = 5;
 /// A connection is busy with this many consecutive writes in one tick, which lasts at most 5 s.
 const BUSY_WRITES: usize = 100;
@@ -81,8 +81,9 @@ struct ProducerThread {
 }
 
 impl ProducerThreads {
-    /// Allows as many as there are network threads, within `descriptors`. The requests of further producers queue
-    /// up, and share their hand-offs. The simulator gets none.
+    /// Allows as many producer threads as there are network threads, within the limit of
+    /// `descriptors`. The requests of further producers queue up for the shards' threads, and share
+    /// their hand-offs. The simulator gets no producer threads.
     pub fn new(tasks: Tasks, network_threads: u32, descriptors: u64) -> Self {
         let count = u64::from(network_threads).min(descriptors / DESCRIPTORS_PER_THREAD);
         let count = usize::try_from(count).expect("it is bounded");
@@ -109,7 +110,8 @@ impl ProducerThreads {
     }
 }
 
-/// A second descriptor of a socket. If it is still there at the drop, the peer is disconnected.
+/// A duplicate descriptor of a socket. Dropping this while it still holds the descriptor
+/// disconnects the peer.
 struct Disconnector(Option<std::net::TcpStream>);
 
 impl Drop for Disconnector {

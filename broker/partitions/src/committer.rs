@@ -119,8 +119,9 @@ impl Committer {
         state.has_entries = true;
     }
 
-    /// Wakes the thread if it has to act sooner than it has planned. Whoever has run shards calls this
-    /// after unlocking them all, so that one commit takes their logs and finds none of them locked.
+    /// Wakes the thread if it has to act sooner than it has planned. A thread that has run shards
+    /// calls this after unlocking them all, so that one commit takes their logs and finds none of
+    /// them locked.
     pub(crate) fn wake_if_due(&self) {
         let mut state = self.lock();
         if state.due() < state.alarm {
@@ -135,7 +136,8 @@ impl Committer {
         self.lock().rule.fsync_began(now);
     }
 
-    /// Ends a part of the commit. Its outcome must be in the shard's queue.
+    /// Ends an fsync that was counted as part of the commit. The fsync's outcome must already be in
+    /// the shard's queue.
     pub(crate) fn fsync_ended(&self, shard: ShardSender, now: Instant) {
         let mut state = self.lock();
         insert(&mut state.synced, shard);
@@ -145,7 +147,7 @@ impl Committer {
         self.wake_if_due();
     }
 
-    /// Ends [`Self::maintenance_due`] if the journal could free or add a file.
+    /// Wakes [`Self::maintenance_due`] if the journal could free or add a file.
     pub fn check_space(&self) {
         if self.journal().needs_maintenance() {
             self.shared.maintenance.notify_one();
@@ -156,8 +158,8 @@ impl Committer {
         self.shared.maintenance.notified().await;
     }
 
-    /// Runs the shards after each commit, until `shutdown`. Before and after, the thread that ends a
-    /// commit does.
+    /// Runs the shards after each commit, until `shutdown`. While no relay is running, the thread
+    /// that ends a commit runs the shards itself.
     pub async fn relay(self, shutdown: Shutdown) {
         self.lock().has_relay = true;
         let relaying = async {
@@ -193,7 +195,8 @@ impl Committer {
 
     /// Begins a commit if one is due, and has the shards hand over their logs. Returns whether it did.
     pub fn begin(&self, now: Instant) -> bool {
-        let (mut state, sizes) = (self.lock(), self.shared.sizes);
+        let mut state = self.lock();
+        let sizes = self.shared.sizes;
         let backlog = state.backlog();
         let Some(scope) = state.rule.begin(now, backlog, sizes) else { return false };
         // Each shard reports again what the commit leaves behind.
@@ -239,7 +242,7 @@ impl Committer {
         true
     }
 
-    /// When a pause ends for which logs wait.
+    /// The end of the pause after a large commit, if logs are waiting for it.
     #[cfg(feature = "simulation")]
     pub fn due_at(&self) -> Option<Instant> {
         if let Due::At(at) = self.lock().due() { Some(at) } else { None }
@@ -258,7 +261,8 @@ impl Committer {
         self.announce(state);
     }
 
-    /// Has the shards run whose frames are decided, and those of a large commit that has ended.
+    /// Runs the shards whose frames are committed or have failed, and the shards of a large commit
+    /// that has ended. The relay does this if there is one.
     fn announce(&self, mut state: MutexGuard<'_, State>) {
         let State { rule, journaled, synced, ready, has_relay, .. } = &mut *state;
         let was_ready = ready.len();
@@ -271,7 +275,8 @@ impl Committer {
         if !rule.is_running() {
             synced.drain(..).for_each(|shard| insert(ready, shard));
         }
-        let (has_news, has_relay) = (ready.len() > was_ready, *has_relay);
+        let has_news = ready.len() > was_ready;
+        let has_relay = *has_relay;
         drop(state);
         match (has_news, has_relay) {
             (true, true) => self.shared.decided.notify_one(),

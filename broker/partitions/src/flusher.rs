@@ -138,7 +138,7 @@ struct Progress {
     bytes: AtomicU64,
     /// The journal's committed bytes at that checkpoint.
     journal_bytes: AtomicU64,
-    /// Notified after [`CHECKPOINT_BYTES`].
+    /// Notified once [`CHECKPOINT_BYTES`] have become durable.
     much: Notify,
 }
 
@@ -176,21 +176,25 @@ impl Flusher {
         waits: &DiskWaits,
     ) -> io::Result<()> {
         for index in 0..THREADS {
-            let (flusher, clock) = (self.clone(), clock.clone());
-            let (metrics, waits) = (metrics.clone(), waits.clone());
+            let flusher = self.clone();
+            let clock = clock.clone();
+            let metrics = metrics.clone();
+            let waits = waits.clone();
             tasks.spawn_thread(&format!("flush-{index}"), move || {
                 flusher.serve(&clock, &metrics, &waits);
             })?;
         }
         if let Some(committer) = self.committer.clone() {
-            let (clock, metrics) = (clock.clone(), metrics.clone());
+            let clock = clock.clone();
+            let metrics = metrics.clone();
             let waits = waits.clone();
             tasks.spawn_thread("commit", move || committer.serve(&clock, &metrics, &waits))?;
         }
         Ok(())
     }
 
-    /// Queues a flush, and returns its kind. One that would hold up a commit runs outside it. Never blocks.
+    /// Queues a flush, and returns its kind. A flush that would hold up a commit runs outside that
+    /// commit. Never blocks.
     pub(crate) fn submit(&self, mut kind: FlushKind, flush: Flush, now: Instant) -> FlushKind {
         if kind == FlushKind::Commit {
             let committer = self.committer().expect("it has begun the commit");
@@ -223,7 +227,7 @@ impl Flusher {
         self.queue.progress.much.notified().await;
     }
 
-    /// Has the next regular checkpoint written, even if nothing becomes durable until then.
+    /// Makes the next regular checkpoint due, even if nothing becomes durable until then.
     pub(crate) fn want_checkpoint(&self) {
         self.queue.progress.add(1);
     }
@@ -261,7 +265,8 @@ impl Flusher {
     /// Runs a flush and reports its outcome.
     pub fn run(&self, work: Work<Flush>, clock: &Clock, metrics: &Metrics) {
         let Flush { partition, log, job, done } = work.flush;
-        let (began, bytes) = (clock.now(), job.bytes());
+        let began = clock.now();
+        let bytes = job.bytes();
         let outcome = job.run();
         if outcome.is_ok() {
             metrics.disk().flushed(clock.since(began), bytes, 1);

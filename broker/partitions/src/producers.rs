@@ -38,7 +38,7 @@ use crate::unconfirmed::Started;
 
 /// A summary is due after this many appended bytes. It bounds what a restart reads.
 const SUMMARY_EVERY_BYTES: u64 = 16 << 20;
-/// Or after this many times the last summary's length, if that is more.
+/// A summary is also not due before this many times the last summary's length has been appended.
 const SUMMARY_EVERY_LENGTHS: u64 = 16;
 /// Longest summary that goes into the checkpoint file when the log is closed.
 const CHECKPOINT_SUMMARY_BYTES_MAX: usize = 64 << 10;
@@ -46,8 +46,8 @@ const CHECKPOINT_SUMMARY_BYTES_MAX: usize = 64 << 10;
 const READ_BYTES: usize = 1 << 20;
 /// Producers that wrote nothing for this long, in milliseconds, are forgotten.
 const EXPIRY_MS: u64 = 24 * 3_600_000;
-/// But not before this process has seen them silent for this long, because their clocks may be
-/// wrong.
+/// A producer is forgotten only after this process has seen it silent for this long, because the
+/// producer's clock may be wrong.
 const ABSENCE_MS: u64 = 3_600_000;
 
 /// What a leader does with batches that are in order.
@@ -65,11 +65,12 @@ pub enum Admitted {
 #[derive(Clone, Copy, Debug)]
 pub struct ActiveProducer {
     pub producer: ProducerIdentity,
-    /// Of its last batch in this epoch.
+    /// The last sequence number of the producer's last batch in this epoch.
     pub last_sequence: Option<i32>,
     /// When it wrote last, or its last transaction ended.
     pub last_ms: TimestampMs,
-    /// The highest epoch of a coordinator that has ended a transaction of it here; -1: none has.
+    /// The highest epoch of a coordinator that has ended one of the producer's transactions in this
+    /// partition, or -1 if none has.
     pub coordinator_epoch: i32,
     /// First offset of its open transaction.
     pub transaction_start: Option<Offset>,
@@ -141,7 +142,7 @@ impl Producers {
 
     fn reload_after(&mut self, log: &Log, summary: Option<Summary>) -> Result<(), DiskError> {
         let end = log.log_end_offset();
-        // It may describe removed batches whatever its end is, because the log may have started over.
+        // The prepared summary may describe removed batches, because the log may have restarted.
         self.prepared = None;
         self.mark = None;
         self.limit.truncated(end);
@@ -164,7 +165,7 @@ impl Producers {
         &self.gaps.ranges
     }
 
-    /// Any batch so far may be replaced by an empty one.
+    /// Notes that any batch appended so far may be replaced by an empty one.
     pub(crate) fn expect_artefacts(&mut self) {
         self.artefacts_end = self.states.next_offset();
     }
@@ -175,7 +176,8 @@ impl Producers {
     }
 
     fn read(&mut self, log: &Log, summary: Option<Summary>) -> Result<(), DiskError> {
-        let (mut offset, start) = (0, log.log_start_offset());
+        let mut offset = 0;
+        let start = log.log_start_offset();
         (self.stored_end, self.gaps, self.unknown_end) = (0, Gaps::default(), start);
         // The batches that follow an older summary are gone, and may have ended its transactions.
         if let Some(Summary { end_offset, content }) = summary.filter(|it| it.end_offset >= start) {
@@ -206,7 +208,8 @@ impl Producers {
         }
         self.limit.adopt(&mut self.states);
         self.bytes_since = 0;
-        let (reader, end) = (log.reader(), log.log_end_offset());
+        let reader = log.reader();
+        let end = log.log_end_offset();
         offset = offset.max(start);
         self.artefacts_end = offset;
         while offset < end {
@@ -238,7 +241,9 @@ impl Producers {
     /// Kafka consumer that is told of one skips all of its producer's batches up to the next abort
     /// marker, committed ones included.
     fn forget_aborted_without_marker(&mut self, log: &Log) -> Result<(), DiskError> {
-        let (reader, removals_end, mut outcome) = (log.reader(), log.removals_end(), Ok(()));
+        let reader = log.reader();
+        let removals_end = log.removals_end();
+        let mut outcome = Ok(());
         self.states.retain_aborted(|&AbortedTransaction { last_offset: marker, .. }| {
             if marker >= removals_end || outcome.is_err() {
                 return true;
@@ -265,8 +270,9 @@ impl Producers {
     /// Whether the batch has the sequence number that comes next, as far as the log tells.
     pub(crate) fn is_next(&self, header: &BatchHeader) -> bool {
         let known = self.states.producer(header.producer_id);
-        let last =
-            known.filter(|it| it.epoch == header.producer_epoch).and_then(|it| it.batches.back());
+        let last = known
+            .filter(|producer| producer.epoch == header.producer_epoch)
+            .and_then(|producer| producer.batches.back());
         header.base_sequence
             == last.and_then(|batch| batch.last_sequence.checked_add(1)).unwrap_or(0)
     }
@@ -310,8 +316,10 @@ impl Producers {
         Err(Failure::new(ErrorCode::Overloaded, message))
     }
 
-    /// Whether a leader appends these batches, or has them already. `guard`: the coordinator of their transaction has
-    /// agreed since that was given. `keeps_epoch`: an epoch of their producer may have several transactions.
+    /// Decides whether a leader appends these batches, or has them already.
+    ///
+    /// `guard` is the verification guard that the transaction's coordinator has confirmed.
+    /// `keeps_epoch` says whether one epoch of the producer may have several transactions.
     pub fn admit(
         &mut self,
         id: TopicPartition,
@@ -329,8 +337,8 @@ impl Producers {
             }
         }
         let mut admission = self.states.check_all(headers(), |_| guard.or(needed));
-        // A producer that is not known may begin anywhere, but an epoch that has one transaction begins with it: the first
-        // batch was refused for the moment, and comes again.
+        // An unknown producer may begin at any sequence number. But an epoch with only one
+        // transaction begins at 0, so its first batch was refused temporarily and will be retried.
         let is_first = |header: &BatchHeader| self.states.producer(header.producer_id).is_none();
         if guard.is_some()
             && !keeps_epoch
@@ -340,15 +348,16 @@ impl Producers {
             admission = Err(ErrorCode::OutOfOrderSequence);
         }
         if guard.is_some() && admission == Err(ErrorCode::TransactionUnverified) {
-            // The guard was of before a marker. The coordinator may have agreed after that, and will again.
+            // The guard was issued before a transaction marker, so it is stale. The coordinator may
+            // have agreed after that marker, and will then confirm a new guard too.
             return self.admit(id, batches, None, keeps_epoch);
         }
         match (admission, needed) {
             (Ok(Admission::Duplicate { base_offset, last_offset, .. }), _) => {
                 Ok(Admitted::Repeated(base_offset..last_offset + 1))
             }
-            // What looks wrong now may be right once the last transaction has ended here, and the
-            // coordinator waits for that.
+            // A batch that looks wrong now may be valid once the last transaction has ended in this
+            // partition, and the coordinator's verification waits for that.
             (_, Some(guard)) => Ok(Admitted::Unverified(guard)),
             (Ok(Admission::Append), None) => Ok(Admitted::New),
             (Err(code), None) => Err(refusal(code, id)),
@@ -457,7 +466,7 @@ impl Producers {
         }
     }
 
-    /// Has `record` record batches that may have been written long ago.
+    /// Calls `record`, which records batches that may have been written long ago.
     pub fn replay(&mut self, record: impl FnOnce(&mut Self)) {
         let before = self.limit.charged();
         record(self);
@@ -480,7 +489,8 @@ impl Producers {
                     None => self.states.forget_producers(),
                 }
                 self.artefacts_end = header.next_offset();
-                // An older summary would bring them back once the barrier is trimmed.
+                // Make a new summary due. An older one would bring back the forgotten producers
+                // once the barrier is trimmed.
                 (self.bytes_since, self.summary_bytes) = (SUMMARY_EVERY_BYTES, 0);
             }
             self.limit.charge(&self.states);
@@ -552,7 +562,8 @@ impl Producers {
         if !self.gaps().is_empty() {
             return None;
         }
-        let (flushed, end) = (log.flushed_offset(), log.log_end_offset());
+        let flushed = log.flushed_offset();
+        let end = log.log_end_offset();
         if self.states.is_empty() && flushed > 0 {
             let content = ProducerStates::new().to_snapshot();
             return Some(Summary { end_offset: flushed, content });
@@ -581,7 +592,8 @@ fn content(batch: &Batch) -> Content {
     }
     let record = batch.iter_records().ok().and_then(|mut records| records.next()?.ok());
     let marker = record.and_then(|record| {
-        let (key, value) = (record.key?, record.value?);
+        let key = record.key?;
+        let value = record.value?;
         Marker::decode(&key, &value).ok().flatten()
     });
     marker.map_or(Content::OtherControl, Content::Marker)

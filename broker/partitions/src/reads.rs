@@ -39,7 +39,7 @@ pub struct Read {
     /// Whole batches. Empty when there is nothing to read yet.
     pub bytes: FileSlice,
     pub next_offset: Offset,
-    /// Loaded before the records were read, like the next two.
+    /// This offset and the next two are loaded before the records are read.
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
     pub log_start_offset: Offset,
@@ -141,7 +141,7 @@ impl Read {
     }
 
     fn empty(view: &PartitionView, leader_epoch: LeaderEpoch, offset: Offset) -> Self {
-        // Loaded before the high watermark, so that it is never above it.
+        // The last stable offset is loaded first, so that it is never above the high watermark.
         let last_stable_offset = view.last_stable_offset();
         Self {
             bytes: FileSlice::default(),
@@ -162,7 +162,7 @@ impl Read {
     }
 
     /// Adds the records to the result of [`Self::offsets`] if that cannot block. Returns `false` if
-    /// it takes [`Self::load`].
+    /// the caller has to use [`Self::load`].
     pub fn load_hot(
         &mut self,
         view: &Arc<PartitionView>,
@@ -198,7 +198,8 @@ impl Read {
         metrics: &Metrics,
     ) -> Result<Self, Failure> {
         while !self.unread().is_empty() {
-            let (version, range) = (view.aborted_version(), self.unread());
+            let version = view.aborted_version();
+            let range = self.unread();
             let batches =
                 read_batches(pool, view, Reader::slice_records, range, max_bytes, metrics).await;
             if view.is_read_remotely(self.next_offset) {
@@ -243,7 +244,8 @@ impl Read {
 
     /// Returns `false` if nothing is left of the batches, and the read has to go on after them.
     fn hide_barriers(&mut self) -> bool {
-        let (was_empty, is_at_end) = (self.bytes.is_empty(), self.unread().is_empty());
+        let was_empty = self.bytes.is_empty();
+        let is_at_end = self.unread().is_empty();
         self.barriers.hide(&mut self.bytes, is_at_end);
         was_empty || is_at_end || !self.bytes.is_empty()
     }

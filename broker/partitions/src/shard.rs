@@ -114,7 +114,8 @@ pub struct CheckpointBatch {
 pub fn store_summaries(summaries: Vec<SummaryJob>) {
     for summary in summaries {
         if let Err(error) = summary.run() {
-            // As with checkpoints, the next start reads more.
+            // As after a failed checkpoint, the only cost is that the next start reads more of the
+            // log.
             tracing::warn!(%error, "a summary was not written");
         }
     }
@@ -149,9 +150,10 @@ struct ShardContext {
     clock: Clock,
     /// The thread that is running the shard.
     thread: Thread,
-    /// When this wake began, or last wrote a producer's batches. The requests of a group share this reading of the clock.
+    /// When this pass began, or last wrote a producer's batches. The requests of a group share this
+    /// reading of the clock.
     now: Instant,
-    /// The time of this wake, monotonic and wall.
+    /// The time of this pass, on the monotonic clock and on the wall clock.
     now_ms: u64,
     wall_ms: u64,
     metrics: Metrics,
@@ -163,9 +165,10 @@ struct ShardContext {
     port: Arc<dyn ReplicaPort>,
     /// The batches of the leader's answer that is being processed.
     incoming: Incoming,
-    /// Instead, if that answer is `OutOfRange`: the producers below the leader's log start.
+    /// The producers below the leader's log start. An `OutOfRange` answer has these instead of
+    /// `incoming`.
     earlier_producers: Incoming,
-    /// The start of the leader whose answer is being handled.
+    /// The log start of the leader whose answer is being handled.
     leaders_start: Start,
     /// Produce requests that wait for their acknowledgements.
     awaiting: HashMap<Token, Awaiting, FixedState>,

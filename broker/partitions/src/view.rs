@@ -146,7 +146,8 @@ impl PartitionView {
         }
     }
 
-    /// Refuses records, from the shard's next command on, so that the bucket gets all before the topic is deleted.
+    /// Refuses records, from the shard's next command on, so that the bucket gets all records
+    /// before the topic is deleted.
     pub fn close_until(&self, until_ms: u64) {
         self.closed_until_ms.fetch_max(until_ms, Ordering::Release);
     }
@@ -236,7 +237,8 @@ impl PartitionView {
         // The log may have restarted at another offset since.
         let end = self.reader.log_end_offset().max(start);
         let held = offset.clamp(start, end);
-        let (lacking, all) = (end - held, (end - start).max(1));
+        let lacking = end - held;
+        let all = (end - start).max(1);
         let bytes = u128::from(self.reader.size_bytes()) * u128::from(lacking) / u128::from(all);
         u64::try_from(bytes).unwrap_or(u64::MAX)
     }
@@ -249,7 +251,8 @@ impl PartitionView {
             if follower.is_known && records == 0 {
                 return (follower, FollowerLag::default());
             }
-            let (bytes, ms) = (self.bytes_from(origin.offset), now_ms.saturating_sub(origin.at_ms));
+            let bytes = self.bytes_from(origin.offset);
+            let ms = now_ms.saturating_sub(origin.at_ms);
             (follower, FollowerLag { records, bytes, ms })
         };
         let followers = lock(&self.followers).clone();

@@ -79,8 +79,11 @@ impl Leader {
 
     /// Whether this broker stops, and an eligible leader replica that is up lacks some of the log.
     fn awaits_eligible_leader(&self, core: &Core, handover: Handover) -> bool {
-        let is_awaited =
-            |it: &Progress| it.is_eligible_leader && it.is_up() && !handover.is_stored_by(it, core);
+        let is_awaited = |follower: &Progress| {
+            follower.is_eligible_leader
+                && follower.is_up()
+                && !handover.is_stored_by(follower, core)
+        };
         handover.successor.is_none()
             && core.high_watermark < handover.end_offset
             && self.followers.iter().any(is_awaited)
@@ -102,8 +105,9 @@ impl Leader {
     /// Follows a change of the replicas. One that has stopped stays missed while it starts again.
     pub(crate) fn note_stopped_replicas(&mut self) {
         let was_missed = self.misses_stopped_replica;
-        let is_missed = |it: &Progress| {
-            it.is_eligible_leader && (it.broker.is_stopped || it.is_stopping || was_missed)
+        let is_missed = |follower: &Progress| {
+            follower.is_eligible_leader
+                && (follower.broker.is_stopped || follower.is_stopping || was_missed)
         };
         self.misses_stopped_replica = self.followers.iter().any(is_missed);
     }

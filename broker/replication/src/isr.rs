@@ -136,7 +136,8 @@ impl Leader {
         if self.pending_isr.is_some() || core.now_ms < self.propose_at_ms {
             return;
         }
-        let (durability, end) = (core.config.durability, core.log.log_end_offset);
+        let durability = core.config.durability;
+        let end = core.log.log_end_offset;
         let lag_ms = core.config.replica_lag_ms;
         let behind = |follower: &Progress| {
             follower.is_in_sync() && !follower.is_caught_up(durability, end, lag_ms, core.now_ms)
@@ -202,7 +203,8 @@ impl Leader {
         if let Some(pending) = &self.pending_isr {
             return pending.repeat_at_ms;
         }
-        let (durability, end) = (core.config.durability, core.log.log_end_offset);
+        let durability = core.config.durability;
+        let end = core.log.log_end_offset;
         let lag_ms = core.config.replica_lag_ms;
         let in_isr = self.followers.iter().filter(|follower| follower.is_in_sync());
         let behind_at_ms =

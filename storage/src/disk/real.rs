@@ -244,7 +244,8 @@ impl Disk for RealDisk {
         })?;
         self.rename(&temporary, path)?;
         // Never `Full`, which tells callers that nothing has changed.
-        let (operation, synced) = (Operation::SyncDir, self.sync_all(&handle));
+        let operation = Operation::SyncDir;
+        let synced = self.sync_all(&handle);
         synced.map_err(|source| DiskError::Io { operation, path: dir.to_owned(), source })
     }
 
@@ -461,7 +462,8 @@ impl DiskFile for MappedFile {
 /// Writes `parts`, which fill `range`.
 fn write_vectored(file: &File, range: Range<u64>, parts: &[&[u8]]) -> io::Result<()> {
     let mut slices: SmallVec<_, 4> = parts.iter().map(|part| io::IoSlice::new(part)).collect();
-    let (mut rest, mut offset) = (&mut slices[..], range.start);
+    let mut rest = &mut slices[..];
+    let mut offset = range.start;
     while offset < range.end {
         let written = rustix::io::retry_on_intr(|| rustix::io::pwritev(file, rest, offset))?;
         if written == 0 {
@@ -497,7 +499,7 @@ fn allocate(file: &File, range: Range<u64>, growing: &Mutex<()>) -> io::Result<(
         return Ok(());
     }
     match platform::fallocate(file, range.start, range.end) {
-        // The operating system, the file system or a system call filter.
+        // The operating system, the file system or a system call filter does not allow `fallocate`.
         Err(Errno::OPNOTSUPP | Errno::INVAL | Errno::NOSYS | Errno::PERM) => {
             let _alone = growing.lock().unwrap_or_else(PoisonError::into_inner);
             if file.metadata()?.len() < range.end { file.set_len(range.end) } else { Ok(()) }

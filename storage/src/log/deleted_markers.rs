@@ -17,7 +17,7 @@ use crate::{
 };
 
 const BYTES_MAX: usize = 256;
-/// Most offsets that one deletion examines.
+/// The maximum number of offsets that one deletion examines.
 const OFFSETS_MAX: u64 = 128;
 
 /// The content of the file.
@@ -68,7 +68,7 @@ impl<D: Disk> Log<D> {
         header.is_control() || header.base_offset > offset || header.record_count == 0
     }
 
-    /// Reads the file. One that is not valid says nothing, like a missing one.
+    /// Reads the file. An invalid file is ignored, like a missing one.
     pub(super) fn load_deleted_markers(&mut self) {
         let path = self.shared.path(DELETED_MARKERS_FILE);
         let read =

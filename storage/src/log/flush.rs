@@ -162,7 +162,8 @@ impl<D: Disk> FlushJob<D> {
     }
 
     fn make_durable(&self) -> Result<(), DiskError> {
-        let (disk, dir) = (self.shared.disk(), &self.shared.dir);
+        let disk = self.shared.disk();
+        let dir = &self.shared.dir;
         for part in self.parts.iter().filter(|part| !part.range.is_empty()) {
             part.file.sync(part.range.clone())?;
         }
@@ -237,7 +238,8 @@ impl<D: Disk> Shared<D> {
     /// Makes `partition.meta` and the entries of the directory and its ancestors durable. Returns
     /// whether it also synced the directory itself, and thus all entries in it.
     fn make_dir_durable(&self, meta: &PartitionMeta) -> Result<bool, DiskError> {
-        let (disk, path) = (self.disk(), self.path(META_FILE));
+        let disk = self.disk();
+        let path = self.path(META_FILE);
         let state_files = self.state_files();
         let is_current = !state_files.deleted && meta.incarnation >= state_files.incarnation;
         if is_current {

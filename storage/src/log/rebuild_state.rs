@@ -1,16 +1,17 @@
 //! Replaces the state files of a log that cannot be trusted, before it is opened.
 //!
-//! A state file is trusted if its checksum is valid and no other file contradicts it. Each other one
-//! is derived again where that is certain. Otherwise the log opens as damaged, or not at all.
+//! A state file is trusted if its checksum is valid and no other file contradicts it. Any other
+//! state file is derived again where that is certain. Otherwise the log opens as damaged, or not at
+//! all.
 //!
 //! | File | After a clean shutdown | After a crash |
 //! |---|---|---|
-//! | `partition.meta` | From the checkpoint | The same, unless the log may have restarted since |
+//! | `partition.meta` | From the checkpoint | From the checkpoint, unless the log may have restarted since |
 //! | `truncations`, `compacted` | Not needed | The whole log is scanned, and marked incomplete |
-//! | `journal-entries` | Does not exist | The same |
+//! | `journal-entries` | Does not exist | The whole log is scanned, and marked incomplete |
 //! | `log-start` | From the checkpoint | Offsets that may have been trimmed are quarantined |
-//! | `removals` | Derived from the batches | The same |
-//! | `quarantine` | The whole log is verified | The same |
+//! | `removals` | Derived from the batches | Derived from the batches |
+//! | `quarantine` | The whole log is verified | The whole log is verified |
 //!
 //! Recovery rebuilds `epochs`, the indexes and `summary` by itself. Each step may be interrupted: a
 //! file is replaced only after the consequences of its loss are durable.
@@ -51,10 +52,11 @@ use crate::{
 pub struct RebuildPolicy {
     /// Other replicas have the acknowledged records.
     pub has_peers: bool,
-    /// Records are now committed only after their flush. The log records whether that was so when it
-    /// was written, unless an earlier release wrote it.
+    /// Whether the topic currently commits records only after their flush. The log itself records
+    /// whether that held when it was written, unless an earlier release wrote the log.
     pub is_flushed_first: bool,
-    /// Set if no other replica can be elected. The log then keeps batches that only this confirms.
+    /// Set if no other replica can be elected. The log then keeps batches whose leader epoch only
+    /// this limit confirms.
     pub epoch_limit: Option<EpochLimit>,
     /// The partition's leader epoch, according to metadata that may be outdated.
     pub known_epoch: LeaderEpoch,
@@ -176,7 +178,8 @@ impl<D: Disk> Rebuild<'_, D> {
         match Probe::of(removals::stored(self.disk, self.dir, &self.names).map(Some))? {
             Probe::Corrupt(fault) => {
                 self.note(fault);
-                // Safe until the exact value is known: recovery lowers it to the log end.
+                // The maximum offset is safe until the exact value is known: recovery lowers it to
+                // the log end.
                 let path = self.dir.join(REMOVALS_FILE);
                 state_file::write(self.disk, &path, Kind::Removals, &Offset::MAX)?;
                 self.lost_removals = Some(Offset::MAX);
@@ -242,8 +245,8 @@ impl<D: Disk> Rebuild<'_, D> {
         truncations: Probe<Truncations>,
         replaced: &Probe<Vec<ReplacedSegment>>,
     ) -> Result<(), OpenError> {
-        let (path, known) =
-            (self.dir.join(TRUNCATIONS_FILE), self.checkpoint.map_or(0, |it| it.truncations));
+        let path = self.dir.join(TRUNCATIONS_FILE);
+        let known = self.checkpoint.map_or(0, |it| it.truncations);
         let is_lost = match &truncations {
             Probe::Intact(it) => it.count() < known,
             Probe::Missing => known > 0,
@@ -268,7 +271,7 @@ impl<D: Disk> Rebuild<'_, D> {
                 if !self.policy.has_peers {
                     self.require_consent(&fault)?;
                 }
-                // This invalidates the checkpoint too.
+                // Counting another truncation invalidates the checkpoint too.
                 count += 1;
             }
             incomplete::mark(self.disk, self.dir)?;
@@ -295,9 +298,13 @@ impl<D: Disk> Rebuild<'_, D> {
         let found = Probe::of(start::stored(self.disk, self.dir))?;
         let stored = if let Probe::Intact(stored) = found { Some(stored) } else { None };
         let marked = start::marked(&self.names, meta.incarnation).map_or(0, |it| it.0);
-        let lowest =
-            self.checkpoint.map_or(0, |it| it.log_start).max(marked).max(stored.unwrap_or(0));
-        let (mut highest, mut is_bounded) = (lowest, self.is_clean());
+        let lowest = self
+            .checkpoint
+            .map_or(0, |checkpoint| checkpoint.log_start)
+            .max(marked)
+            .max(stored.unwrap_or(0));
+        let mut highest = lowest;
+        let mut is_bounded = self.is_clean();
         if !is_bounded
             && let Probe::Intact(epochs) =
                 self.probe::<Vec<EpochStart>>(EPOCHS_FILE, Kind::Epochs, EPOCHS_BYTES_MAX)?
@@ -305,7 +312,7 @@ impl<D: Disk> Rebuild<'_, D> {
             highest = epochs.first().map_or(0, |first| first.start).max(lowest);
             is_bounded = true;
         }
-        // A history that began there at the checkpoint shows no later trim.
+        // If `epochs` already began at that offset at the checkpoint, it shows no later trim.
         let checkpointed = self.checkpoint.and_then(|it| it.epochs.first());
         if stored.is_some() && highest <= checkpointed.map_or(0, |it| it.start).max(lowest) {
             return Ok(());
@@ -389,7 +396,7 @@ impl<D: Disk> Rebuild<'_, D> {
     }
 }
 
-/// For files that the next open can derive again.
+/// Ignores the error of a full disk, for files that the next open can derive again.
 fn unless_full(written: Result<(), DiskError>) -> Result<(), DiskError> {
     written.or_else(|error| if error.is_full() { Ok(()) } else { Err(error) })
 }

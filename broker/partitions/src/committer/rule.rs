@@ -22,14 +22,17 @@ const PAUSE_MAX: Duration = Duration::from_millis(5);
 /// The thresholds of the rule, in bytes that wait to become durable.
 #[derive(Clone, Copy, Debug)]
 pub struct Sizes {
-    /// A log with less is *quiet*. It is half of a full batch of Kafka's default size.
+    /// A log with fewer bytes than this is *quiet*. The value is half of a full batch of Kafka's
+    /// default size.
     pub(crate) quiet_log: u64,
-    /// In a large commit, a log with this much fsyncs its segment, which costs about as much as writing
-    /// the bytes twice. Two such batches are enough, although they are never quite full.
+    /// In a large commit, a log with this many bytes fsyncs its segment, which costs about as much
+    /// as writing the bytes twice. Two batches of Kafka's default size are enough, although they
+    /// are never quite full.
     pub(crate) own_fsync: u64,
-    /// A commit with this much is *large*.
+    /// A commit with this many bytes is *large*.
     large_commit: u64,
-    /// A log with more is fsynced outside the commit, which it would hold up.
+    /// A log with more bytes than this is fsynced outside the commit, because it would hold up the
+    /// commit.
     pub(crate) log_max: u64,
     /// A commit takes no more logs from a shard that has used up its share of this.
     commit_max: u64,
@@ -141,8 +144,8 @@ pub(super) enum Due {
     Never,
 }
 
-/// The state of the last large commit. Small ones need none, because they occupy the thread that
-/// would begin the next.
+/// The state of the last large commit. Small commits need no state, because they occupy the thread
+/// that would begin the next commit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) enum Rule {
     #[default]

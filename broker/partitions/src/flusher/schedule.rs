@@ -3,7 +3,8 @@
 //! # Invariants
 //!
 //! - Every flush that is not withdrawn is handed out once.
-//! - Flushes outside the commit never occupy all threads, and background flushes never occupy all of those.
+//! - Flushes outside the commit never occupy all threads, and background flushes never occupy all
+//!   the threads that are allowed outside the commit.
 
 use std::collections::VecDeque;
 
@@ -11,8 +12,8 @@ use std::collections::VecDeque;
 pub(super) const THREADS: usize = 16;
 /// How many threads run flushes that are no part of a commit.
 const OUTSIDE_THREADS_MAX: usize = 12;
-/// How many threads run background flushes. Commits queue behind those in the device, so only a backlog,
-/// which shows that each single fsync is slow, adds threads.
+/// How many threads run background flushes. Commits queue behind these flushes in the device, so
+/// only a backlog, which shows that each single fsync is slow, adds threads.
 const BACKGROUND_THREADS_MIN: usize = 2;
 const BACKGROUND_THREADS_MAX: usize = 8;
 const BACKLOG_PER_THREAD: usize = 8;
@@ -20,11 +21,11 @@ const BACKLOG_PER_THREAD: usize = 8;
 /// Who waits for a flush, which decides when it runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FlushKind {
-    /// No request does.
+    /// No request waits for the flush.
     Background,
-    /// Only the requests of its own log do.
+    /// Only the requests of the flushed log wait for the flush.
     Urgent,
-    /// All requests of a [large commit](crate::committer) do.
+    /// All requests of a [large commit](crate::committer) wait for the flush.
     Commit,
 }
 

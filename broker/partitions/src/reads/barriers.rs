@@ -15,7 +15,7 @@ pub enum Barriers {
     Stored,
     /// A batch without records, which moves the consumer to the end of the log.
     Emptied,
-    /// Nothing, and a high watermark before it, until there are records after it.
+    /// No batch. The reported high watermark stays before these batches until records follow them.
     Omitted,
 }
 
@@ -35,17 +35,19 @@ impl Barriers {
             return;
         }
         let is_empty = |header: &BatchHeader| header.record_count == 0;
-        let leading =
-            batches.batch_headers().take_while(|it| is_empty(it) || is_barrier_header(it));
-        let (leading_bytes, last) =
-            leading.fold((0, None), |(bytes, _), it| (bytes + it.batch_bytes, Some(it)));
+        let leading = batches
+            .batch_headers()
+            .take_while(|header| is_empty(header) || is_barrier_header(header));
+        let (leading_bytes, last) = leading
+            .fold((0, None), |(bytes, _), header| (bytes + header.batch_bytes, Some(header)));
         match last.filter(|_| leading_bytes == batches.len() && is_at_end && self == Self::Emptied)
         {
             Some(empty) if is_empty(&empty) => batches.advance(leading_bytes - empty.batch_bytes),
             Some(barrier) => *batches = emptied_barrier(&barrier).bytes().clone().into(),
             None => batches.advance(leading_bytes),
         }
-        let (mut run_bytes, mut follows_empty) = (0, false);
+        let mut run_bytes = 0;
+        let mut follows_empty = false;
         let is_cut = batches.batch_headers().any(|header| {
             let is_second_empty =
                 std::mem::replace(&mut follows_empty, is_empty(&header)) && follows_empty;

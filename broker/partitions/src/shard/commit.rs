@@ -35,7 +35,7 @@ impl CommitQueue {
     }
 }
 
-/// What a log has taken since its last journal entry or fsync began.
+/// What has been appended to a log since its last journal entry or fsync began.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Appended {
     pub appends: u64,
@@ -44,7 +44,7 @@ pub(super) struct Appended {
 
 impl Partition {
     fn await_commit(&mut self, sizes: &Sizes, queue: &mut CommitQueue) {
-        // Its end asks for the next flush.
+        // The end of the running flush requests the next one.
         if self.sync == Some(FlushKind::Urgent) {
             return;
         }
@@ -88,7 +88,8 @@ impl Shard {
     pub(super) fn hand_over(&mut self) {
         let Some(Terms { scope, bytes_max }) = self.commit.terms.take() else { return };
         let sizes = *self.context.flusher.committer().expect("it has sent the terms").sizes();
-        let (mut taken_bytes, mut left) = (0, Backlog::default());
+        let mut taken_bytes = 0;
+        let mut left = Backlog::default();
         self.commit.logs.retain(|id| {
             let Some(partition) = self.partitions.get_mut(id) else { return false };
             let Some(backlog) = partition.backlog else { return false };

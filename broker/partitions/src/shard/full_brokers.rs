@@ -8,9 +8,9 @@ use super::{Shard, ShardContext, partition::Partition};
 /// The brokers whose disks are full, which may include this one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FullBrokers {
-    /// They refuse the records of users.
+    /// The brokers that refuse the records of users.
     pub for_records: Vec<BrokerId>,
-    /// They have also used up the reserve for coordinators.
+    /// The brokers that have also used up the reserve for coordinators.
     pub for_coordinators: Vec<BrokerId>,
 }
 

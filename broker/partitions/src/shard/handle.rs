@@ -33,8 +33,9 @@ impl Outputs {
     }
 }
 
-/// A thread holds it while it runs shards. Their results wake nobody until it is dropped, so one commit
-/// and one push on each stream take them all. The name is that of Linux's `blk_plug`.
+/// A guard that a thread holds while it runs shards. The shards' results wake nobody until the
+/// guard is dropped, so one commit and one push on each stream take them all. It is named after
+/// Linux's `blk_plug`.
 pub(super) struct Plug<'a>(&'a Outputs);
 
 impl Drop for Plug<'_> {
@@ -89,13 +90,13 @@ impl ShardHandle {
 pub struct ShardBatch {
     /// One for each shard, with its index.
     pending: SmallVec<(usize, PendingWork), 1>,
-    /// Known from the first command on.
+    /// `None` until the first command is added.
     outputs: Option<Arc<Outputs>>,
     thread: Thread,
 }
 
 impl ShardBatch {
-    /// A batch that is going to be dropped on such a thread.
+    /// A batch that will be dropped, and thus executed, on this kind of thread.
     pub fn on(thread: Thread) -> Self {
         Self { pending: SmallVec::new(), outputs: None, thread }
     }

@@ -18,7 +18,8 @@ use super::Shard;
 pub struct HandoverTerms {
     /// The longest time for which writes wait.
     pub limit: Duration,
-    /// A clone is dropped when each handover has succeeded or failed. The metadata says which.
+    /// A clone is dropped when each handover has succeeded or failed. Only the metadata tells the
+    /// outcome.
     pub waiter: mpsc::Sender<Infallible>,
 }
 
@@ -68,7 +69,7 @@ impl Shard {
         if self
             .partitions
             .get(&id)
-            .is_some_and(|it| it.replica.handover_state() != HandoverState::None)
+            .is_some_and(|partition| partition.replica.handover_state() != HandoverState::None)
         {
             let handover = self.handovers.0.entry(id).or_default();
             handover.holds_writes = true;
@@ -81,7 +82,8 @@ impl Shard {
         let mut has_released = false;
         self.handovers.0.retain(|id, handover| {
             let partition = self.partitions.get(id);
-            let state = partition.map_or(HandoverState::None, |it| it.replica.handover_state());
+            let state = partition
+                .map_or(HandoverState::None, |partition| partition.replica.handover_state());
             has_released |= handover.holds_writes && state != HandoverState::Draining;
             handover.holds_writes = state == HandoverState::Draining;
             state != HandoverState::None

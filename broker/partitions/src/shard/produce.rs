@@ -324,7 +324,8 @@ impl Partition {
         // Verification adds the partition to the transaction. Without that, no abort marker would come.
         if !matches!(admitted, Ok(Admitted::Repeated(_) | Admitted::Unverified(_))) {
             for batch in batches.iter().filter(|batch| batch.header.is_transactional()) {
-                let (producer_id, epoch) = (batch.header.producer_id, batch.header.producer_epoch);
+                let producer_id = batch.header.producer_id;
+                let epoch = batch.header.producer_epoch;
                 let producer = ProducerIdentity { producer_id, epoch };
                 self.view.admit_step(
                     producer,
@@ -348,11 +349,14 @@ impl Partition {
             && self.may_miss_earlier_batch(produce, context)
     }
 
-    /// Whether a batch that skips sequence numbers must be sent again, to show that none is on its way.
+    /// Whether a batch that skips sequence numbers must be sent again, to show that no earlier
+    /// batch is on its way.
     fn may_miss_earlier_batch(&self, produce: &AppendRequest, context: &ShardContext) -> bool {
         let header = &produce.batches[0].header;
-        let earlier_ms =
-            produce.received.as_ref().and_then(|it| it.earlier_refusal_ms(context.now_ms));
+        let earlier_ms = produce
+            .received
+            .as_ref()
+            .and_then(|received| received.earlier_refusal_ms(context.now_ms));
         match self.producers.refused_ms(header) {
             // Earlier batches are retried first. If none has failed again, none is missing.
             Some(refused_ms) => earlier_ms.is_some_and(|it| it >= refused_ms),
@@ -364,7 +368,7 @@ impl Partition {
     /// [`Self::needs_retry`] does not cover: in a transaction, or after a mirror's promotion.
     pub(super) fn would_overtake(&self, produce: &AppendRequest, context: &ShardContext) -> bool {
         let header = &produce.batches[0].header;
-        produce.received.as_ref().is_some_and(|it| it.follows_refusal(context.now_ms))
+        produce.received.as_ref().is_some_and(|received| received.follows_refusal(context.now_ms))
             && !self.producers.is_next(header)
             && !self.producers.may_lack_predecessor(header)
             && self.may_miss_earlier_batch(produce, context)

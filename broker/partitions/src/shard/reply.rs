@@ -46,7 +46,7 @@ impl Reply {
 #[derive(Debug)]
 pub struct Replies {
     outcomes: Mutex<Outcomes>,
-    /// Taken by the drop.
+    /// The channel to the caller. `Drop` takes it to send the outcomes.
     sender: Option<oneshot::Sender<Outcomes>>,
 }
 

@@ -69,7 +69,8 @@ impl Flag {
 
 impl<W> Default for Executor<W> {
     fn default() -> Self {
-        let (has_work, wake_requested) = (Flag::default(), Flag::default());
+        let has_work = Flag::default();
+        let wake_requested = Flag::default();
         Self { shard: Mutex::new(None), has_work, wake_requested, thread: OnceLock::new() }
     }
 }
@@ -183,7 +184,8 @@ impl<W: Work> Executor<W> {
             drop(ended);
             return None;
         }
-        let (wakes_at, has_more) = (attached.shard.wake_at(), attached.shard.has_more());
+        let wakes_at = attached.shard.wake_at();
+        let has_more = attached.shard.has_more();
         attached.thread_wakes_at = wakes_at;
         drop(guard);
         if has_more || self.is_work_published() {
