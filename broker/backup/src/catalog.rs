@@ -25,9 +25,10 @@ use crate::{
     wrong_store,
 };
 
-/// Least time between two rounds.
+/// The minimum time between two rounds.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
-/// Between two checks whether this node has become the active controller, while no other is.
+/// The pause between two checks whether this node has become the active controller, while there is
+/// no active controller.
 const ELECTION_PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) async fn run(context: Context<'_>, rounds: &watch::Sender<Option<Round>>) {
@@ -46,9 +47,11 @@ async fn keep_current(
     rounds: &watch::Sender<Option<Round>>,
 ) {
     let Context { node, handle } = context;
-    let (mut keeper, mut warnings) = (None, Warnings::default());
+    let mut keeper = None;
+    let mut warnings = Warnings::default();
     loop {
-        let (began, had_registry) = (node.clock.now(), has_registry(&node.image()));
+        let began = node.clock.now();
+        let had_registry = has_registry(&node.image());
         let outcome = if is_in_charge(node) {
             handle.state().cataloged.get_or_insert((0, began));
             let untaken = CutStatus { current_at: began, is_stored: false, inherited_ms: None };
@@ -124,7 +127,8 @@ impl Keeper {
         expired: &Expired,
     ) -> Result<Option<Round>, BucketError> {
         let Context { node, handle } = context;
-        let (began, checked) = (node.clock.now(), handle.state().metadata_checked);
+        let began = node.clock.now();
+        let checked = handle.state().metadata_checked;
         let is_checking = handle.state().awaits_check(checked, began);
         wrong_store::recheck(context).await?;
         let keeper = match keeper {
@@ -132,7 +136,7 @@ impl Keeper {
             None => keeper.insert(Self::take_over(context).await?),
         };
         if is_checking {
-            // A new one replaces one that may be missing or corrupt.
+            // Write a new catalog, because the stored one may be missing or corrupt.
             keeper.written_at = None;
         }
         // A controller that was paused does not know at once that it has been replaced.
@@ -174,11 +178,13 @@ impl Keeper {
         if image.metadata_index() <= self.examined_index && !is_stale {
             return Ok(());
         }
-        let (before, now_ms) = (self.writer.catalog(), self.writer.now_ms().unwrap_or(0));
+        let before = self.writer.catalog();
+        let now_ms = self.writer.now_ms().unwrap_or(0);
         let mut next =
             long_scan(image.topic_count(), || catalog_of(context, image, before, now_ms));
-        let is_purged =
-            |id| expired.borrow().as_ref().and_then(|it| it.get(&id).copied()) == Some(true);
+        let is_purged = |id| {
+            expired.borrow().as_ref().and_then(|topics| topics.get(&id).copied()) == Some(true)
+        };
         next.topics.retain(|topic| !(topic.is_expired && is_purged(topic.id)));
         if (next != *before || is_stale) && image.metadata_index() >= before.metadata_index {
             next.metadata_index = image.metadata_index();
@@ -193,7 +199,8 @@ impl Keeper {
     }
 }
 
-/// What a cut has of the metadata. The catalog with this index has its topics.
+/// The part of the metadata that a consistent cut stores. The catalog with `catalog_index` has the
+/// cut's topics.
 pub(super) fn cut_metadata(context: Context<'_>, image: &Image, catalog_index: u64) -> CutMetadata {
     CutMetadata {
         catalog_index,
@@ -215,13 +222,15 @@ fn catalog_of(
     before: &Catalog,
     now_ms: TimestampMs,
 ) -> Catalog {
-    let (Context { node, handle }, access) = (context, image.access());
+    let Context { node, handle } = context;
+    let access = image.access();
     let mut next = before.clone();
     next.interval_ms = millis(handle.timing.grace).cast_unsigned();
     next.lag_ms = Some(millis(handle.timing.lag).cast_unsigned());
     for state in State::ALL {
         match state {
-            // Leaders copy the first two. The others are the records of internal topics.
+            // Partition leaders copy the records and the log starts. The other kinds are records of
+            // internal topics.
             State::Records
             | State::LogStarts
             | State::GroupOffsets
@@ -235,7 +244,7 @@ fn catalog_of(
             State::GroupSettings => {
                 let groups = image.configured_groups();
                 next.group_settings =
-                    groups.map(|(name, it)| (name.to_owned(), it.clone())).collect();
+                    groups.map(|(name, settings)| (name.to_owned(), settings.clone())).collect();
             }
             State::Users => {
                 next.users = access.users.keys().cloned().collect();
@@ -244,7 +253,8 @@ fn catalog_of(
                     messagepack::encode(&access.users, &mut plain).expect("plain data encodes");
                     next.credentials = Some(key.encrypt(&node.cluster_id, plain));
                 } else {
-                    // Older ones would bring back passwords that have been changed since.
+                    // The credentials of the previous catalog would bring back passwords that have
+                    // been changed since.
                     next.credentials = None;
                 }
             }

@@ -8,7 +8,7 @@
 //!    the decision is durable. All its records are then in the cut, and otherwise none of its markers is.
 //! 3. A cut is stored only when the bucket has all of it, with no change of a leader since the pause.
 //!
-//! This file is the active controller's side, and [`participant`] that of a broker.
+//! This file is the active controller's side, and [`participant`] is a broker's side.
 
 mod participant;
 
@@ -55,7 +55,7 @@ const REPETITION_INTERVAL_MIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Round {
     pub(super) began: Instant,
-    /// Whether its metadata was current, and all leaders were ready.
+    /// Whether the round's metadata was current, and all leaders were ready.
     pub(super) is_complete: bool,
     pub(super) catalog_index: u64,
 }
@@ -72,7 +72,7 @@ struct Scope {
 
 /// The last cut that this node has stored, to tell whether anything has changed since.
 struct Stored {
-    /// Of its attempt.
+    /// The id of the attempt that took the cut.
     id: u64,
     scope: Scope,
     cut: ConsistentCut,
@@ -90,7 +90,8 @@ struct Taker<'a> {
     paused: Duration,
 }
 
-/// Follows the rounds of the catalog, because a complete one shows that all leaders are ready.
+/// Takes a cut after rounds of the catalog, because a complete round shows that all leaders are
+/// ready.
 pub(crate) async fn run(context: Context<'_>, coordinators: &Coordinators, rounds: Rounds) {
     let Context { node, handle } = context;
     let Timing { keep_deleted, grace, .. } = handle.timing;
@@ -170,7 +171,8 @@ impl Taker<'_> {
     async fn attempt(&mut self, round: Round, is_awaited: bool) -> Result<(), String> {
         let Context { node, handle } = self.context;
         let image = committed_image(node).await.ok_or("this node is stopping")?;
-        let (expected, began) = (Scope::of(&image), node.clock.now());
+        let expected = Scope::of(&image);
+        let began = node.clock.now();
         let last = self.stored.as_ref().filter(|it| it.scope == expected).map(|it| it.id);
         let prepared = self.ask_all(&image, last.unwrap_or(0), CutStep::Prepare).await?;
         require_all(&expected.digests, &prepared)?;
@@ -238,7 +240,8 @@ impl Taker<'_> {
         id: u64,
         limit: Duration,
     ) -> Result<Responses, String> {
-        let (clock, limit_ms) = (&self.context.node.clock, limit.as_millis());
+        let clock = &self.context.node.clock;
+        let limit_ms = limit.as_millis();
         let step =
             CutStep::Pause { limit_ms: limit_ms.try_into().expect("it is a second at most") };
         let began = clock.now();
@@ -257,7 +260,8 @@ impl Taker<'_> {
     ) -> Result<BTreeMap<TopicPartition, CutPosition>, String> {
         let mut positions = BTreeMap::new();
         for broker in running(image) {
-            let (mut after, mut interval) = (None, COLLECT_INTERVAL_MIN);
+            let mut after = None;
+            let mut interval = COLLECT_INTERVAL_MIN;
             loop {
                 self.require_leaders(image)?;
                 let request = ConsistentCutRequest::new(id, CutStep::Collect { after });
@@ -299,7 +303,7 @@ impl Taker<'_> {
         };
         let are_same = now.metadata_index() == then.metadata_index()
             || long_scan(then.topic_count(), || {
-                then.topics().all(|it| !is_copied(it) || is_same(it))
+                then.topics().all(|topic| !is_copied(topic) || is_same(topic))
             });
         if are_same && is_in_charge(self.context.node) {
             return Ok(());
@@ -307,9 +311,11 @@ impl Taker<'_> {
         Err("a topic or a leader has changed during the last attempt".to_owned())
     }
 
-    /// Asks all at the same time, and waits for all even if one fails.
+    /// Sends a step to all running brokers at the same time, and waits for all responses even if
+    /// one fails.
     async fn ask_all(&self, image: &Image, id: u64, step: CutStep) -> Result<Responses, String> {
-        let (brokers, request) = (running(image), ConsistentCutRequest::new(id, step));
+        let brokers = running(image);
+        let request = ConsistentCutRequest::new(id, step);
         let count = brokers.len().max(1);
         let ask = |broker| async move { Ok((broker, self.ask(broker, request).await?)) }.boxed();
         let outcomes: Vec<_> =

@@ -27,7 +27,8 @@ pub(crate) async fn describe_bucket(
         .require(if request.copy_now { Operation::Alter } else { Operation::Describe }, CLUSTER)?;
     let mut response = describe(&broker, request);
     let image = broker.image();
-    // Clients ask only unfenced brokers, so the first of them reports what concerns none of them.
+    // Clients ask only unfenced brokers. The first of them therefore also reports the leaderless
+    // partitions and a dedicated controller.
     let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
     if response.url.is_some() && first == Some(broker.id) {
         let uncopied = long_scan(image.topic_count(), || leaderless_uncopied(&image));
@@ -45,11 +46,12 @@ fn leaderless_uncopied(image: &Image) -> u32 {
     partitions.filter(|state| state.leader.is_none()).count().try_into().unwrap_or(u32::MAX)
 }
 
-/// A topic that the caller may not describe is like one that is not copied.
+/// A topic that the caller may not describe is reported as if it were not copied.
 fn describe_topic(broker: &Guarded, topic_id: TopicId) -> DescribeBucketResponse {
-    let (image, mut response) = (broker.image(), DescribeBucketResponse::default());
+    let image = broker.image();
+    let mut response = DescribeBucketResponse::default();
     let found =
-        image.topic_by_id(topic_id).filter(|it| broker.may_describe_named(&image, &it.name));
+        image.topic_by_id(topic_id).filter(|topic| broker.may_describe_named(&image, &topic.name));
     let (Some(bucket), Some(found)) = (&broker.bucket, found.filter(|it| is_copied(it))) else {
         return response;
     };
@@ -57,17 +59,19 @@ fn describe_topic(broker: &Guarded, topic_id: TopicId) -> DescribeBucketResponse
     let ids = (0..found.partition_count()).map(|partition| TopicPartition { topic_id, partition });
     for view in ids.filter_map(|id| broker.partitions.led(id)) {
         bucket.observe(&view, &broker.clock);
-        view.remote.lead(None, |it| {
-            let lag = it.progress.uncopied_since().map(|since| millis(broker.clock.since(since)));
+        view.remote.lead(None, |leadership| {
+            let lag =
+                leadership.progress.uncopied_since().map(|since| millis(broker.clock.since(since)));
             response.lag_ms = response.lag_ms.max(lag.unwrap_or(0).cast_unsigned());
-            response.unprotected += u32::from(it.progress.lacks_inherited());
+            response.unprotected += u32::from(leadership.progress.lacks_inherited());
             response.led_partitions += 1;
         });
     }
     response
 }
 
-/// Speaks for an active controller that is no unfenced broker.
+/// Adds the status of the active controller, unless that node is an unfenced broker, which clients
+/// ask themselves.
 async fn add_dedicated_controller(
     broker: &Guarded,
     image: &Image,
@@ -82,11 +86,11 @@ async fn add_dedicated_controller(
             response.unprotected += theirs.unprotected;
             response.cut_lag_ms = theirs.cut_lag_ms;
             response.consistent_lag_ms = theirs.consistent_lag_ms;
-            // Clients drop those that both have.
+            // Clients remove the duplicates of warnings that both nodes have.
             response.warnings.extend(theirs.warnings);
-            response
-                .problems
-                .extend(theirs.problems.iter().map(|it| format!("controller {id}: {it}")));
+            response.problems.extend(
+                theirs.problems.iter().map(|problem| format!("controller {id}: {problem}")),
+            );
         }
         Ok(_) => response.problems.push(format!(
             "controller {id} has another `bucket_url` or none, so the metadata is not backed up"
@@ -96,7 +100,8 @@ async fn add_dedicated_controller(
 }
 
 fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketResponse {
-    let (image, views) = (broker.image(), broker.partitions.all());
+    let image = broker.image();
+    let views = broker.partitions.all();
     let adjust = |bucket: &BucketHandle, status: &mut Status| {
         if request.copy_now {
             ask_to_copy(broker, bucket, request, status);
@@ -110,14 +115,16 @@ fn describe(broker: &Guarded, request: DescribeBucketRequest) -> DescribeBucketR
     response
 }
 
-/// Starts a round at once, and counts all that it has yet to do as unprotected.
+/// Starts a round of copying at once, and counts everything that the round has yet to copy as
+/// unprotected.
 fn ask_to_copy(
     broker: &Guarded,
     bucket: &BucketHandle,
     request: DescribeBucketRequest,
     status: &mut Status,
 ) {
-    let (now, controller) = (broker.clock.now(), broker.control.leader());
+    let now = broker.clock.now();
+    let controller = broker.control.leader();
     let within = request.checked_within_ms.map(Duration::from_millis);
     let wanted = within.and_then(|within| now.checked_sub(within));
     let mut state = bucket.state();

@@ -1,7 +1,9 @@
-//! Copies partitions and metadata to the bucket, drops from local disks what it may, and restores.
+//! Copies partitions and metadata to the bucket, removes offloaded records from local disks, and
+//! restores backups.
 //!
-//! One task drives a [`Copier`] for each partition that this broker leads. Only a consistent cut
-//! delays writes. See `docs/design/object-storage.md`.
+//! One task drives a [`Copier`] for each partition that this broker leads. Copying never delays
+//! writes, but each consistent cut pauses them for up to one second. See
+//! `docs/design/object-storage.md`.
 
 mod catalog;
 mod compacted;
@@ -43,19 +45,21 @@ use tokio::{
 
 use self::copier::Copier;
 
-/// Steps in progress. Half of them are reserved for those that a client may be waiting for, so that
-/// these do not queue behind uploads.
+/// The maximum number of copier steps in progress. Half of them are reserved for urgent steps,
+/// which a client may be waiting for, so that urgent steps do not queue behind uploads.
 const STEPS_MAX: usize = 64;
-/// Pauses between checks of a store that has failed one, and between warnings.
+/// The pause before a store that has failed its check is checked again, and the pause between
+/// warnings.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
-/// Least time between two passes over all partitions.
+/// The minimum time between two scans of all partitions.
 const SCAN_PAUSE: Duration = Duration::from_millis(20);
-/// Between two proofs that this broker's metadata is current.
+/// The interval at which this broker confirms with the active controller that its metadata is
+/// current.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What all parts of the backup work with.
+/// The node and its bucket, which all parts of the backup share.
 #[derive(Clone, Copy)]
 struct Context<'a> {
     node: &'a Node,
@@ -63,14 +67,14 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Precedes each deletion of objects that a listing has nominated. Afterwards, this node's metadata and its
-    /// leaderships are current, and its store is the right one.
+    /// Must be called before objects are deleted that a listing shows as unreferenced. On success,
+    /// this node's metadata and leaderships are current, and its store is the cluster's own.
     async fn prepare_deletion(self) -> Result<(), Failure> {
         catch_up(self.node, Instant::now() + CONTROLLER_TIMEOUT).await?;
         Ok(wrong_store::recheck(self).await?)
     }
 
-    /// Notes the other clusters that keep objects which a sweep would have deleted.
+    /// Records the other clusters whose restored topics have kept a sweep from deleting objects.
     fn note_claimants(self, sweeper: &Sweeper) {
         let others = sweeper.claimants().filter(|id| *id != self.node.cluster_id);
         self.handle
@@ -114,7 +118,8 @@ async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
 /// Returns when the store has shown that it honours conditional writes, is not ahead of this node, and
 /// is the one that the node has used before.
 async fn check_store(context: Context<'_>) {
-    let (Context { node, handle }, mut warnings) = (context, Warnings::default());
+    let Context { node, handle } = context;
+    let mut warnings = Warnings::default();
     let mut is_store_sound = false;
     loop {
         let checked = if is_store_sound {
@@ -134,7 +139,8 @@ async fn check_store(context: Context<'_>) {
         handle.state().check_problem = Some(error.to_string());
         sleep(CHECK_INTERVAL).await;
     }
-    // Without it, the records that a failover leaves uncopied only seem older than they are.
+    // A failure to read the newest cut is harmless: the records that a failover leaves uncopied
+    // then only seem older than they are.
     let cut = ConsistentCut::newest(&handle.bucket, &node.cluster_id, None).await;
     let cut_ms = cut.ok().and_then(|it| it.document).map_or(0, |(cut, _)| cut.at_ms);
     {
@@ -152,15 +158,15 @@ async fn check_contents(context: Context<'_>) -> Result<(), BucketError> {
     wrong_store::check(context).await
 }
 
-/// Keeps the time up to which this broker's leaders may call their manifests complete. A heartbeat would not
-/// do, because a leader can be replaced without being fenced.
+/// Keeps advancing the time up to which this broker's leaders may call their manifests complete. A
+/// heartbeat would not do, because a leader can be replaced without being fenced.
 async fn confirm_leaderships(Context { node, handle }: Context<'_>) {
     let mut assigned = node.assigned.clone();
     while node.config.roles.is_broker() {
         let asked_ms = node.clock.wall_ms();
         if let Ok(index) = node.control.read_index().await
             && let applied = assigned.wait_for(|applied| *applied >= index)
-            && timeout(CONFIRM_INTERVAL, applied).await.is_ok_and(|it| it.is_ok())
+            && timeout(CONFIRM_INTERVAL, applied).await.is_ok_and(|waited| waited.is_ok())
         {
             handle.state().unreplaced_ms = asked_ms;
         }
@@ -170,11 +176,14 @@ async fn confirm_leaderships(Context { node, handle }: Context<'_>) {
 
 async fn copy_partitions(context: Context<'_>, lacks_producers: &Notify) {
     let Context { node, handle } = context;
-    // `None` while a step has the copier.
+    // A partition's copier is `None` while a running step owns it.
     let mut copiers: BTreeMap<TopicPartition, Option<Copier>> = BTreeMap::new();
-    let (mut steps, mut warnings) = (Vec::new(), Warnings::default());
-    let (mut urgent, mut regular) = (Vec::new(), Vec::new());
-    let (mut assigned, mut scanned_at) = (node.assigned.clone(), Instant::now());
+    let mut steps = Vec::new();
+    let mut warnings = Warnings::default();
+    let mut urgent = Vec::new();
+    let mut regular = Vec::new();
+    let mut assigned = node.assigned.clone();
+    let mut scanned_at = Instant::now();
     let mut scan_at = scanned_at;
     loop {
         while let Some(id) = next_due(steps.len(), &mut urgent, &mut regular) {
@@ -207,8 +216,9 @@ async fn copy_partitions(context: Context<'_>, lacks_producers: &Notify) {
     }
 }
 
-/// Polls the steps in a fixed order. They may wait for the same `watch` channel, which wakes them in a
-/// random one, and a simulated run must be repeatable.
+/// Returns the result of the first step that completes. The steps are polled in a fixed order: they
+/// may wait for the same `watch` channel, which wakes them in random order, and a simulated run
+/// must be repeatable.
 async fn first_done<F: Future>(steps: &mut Vec<Pin<Box<F>>>) -> F::Output {
     poll_fn(|context| {
         for at in 0..steps.len() {
@@ -231,8 +241,9 @@ fn next_due(
     urgent.or_else(|| regular.pop_if(|_| running < STEPS_MAX / 2))
 }
 
-/// Gives each partition that is led here a copier for its epoch. Returns those with a step due, the
-/// urgent ones and the others, each with the one that has waited longest at the end.
+/// Gives each partition that this broker leads a copier for its leader epoch. Returns two lists of
+/// the partitions that have a step due, the urgent and the regular ones. In each list, the
+/// partition that has waited longest is last.
 fn scan(
     context: Context<'_>,
     copiers: &mut BTreeMap<TopicPartition, Option<Copier>>,
@@ -240,7 +251,8 @@ fn scan(
 ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
     let Context { node, handle } = context;
     copiers.retain(|_, copier| copier.as_ref().is_none_or(Copier::leads));
-    let (image, began_ms) = (node.image(), node.clock.wall_ms());
+    let image = node.image();
+    let began_ms = node.clock.wall_ms();
     for view in node.partitions.all() {
         if view.lacks_producers() {
             lacks_producers.notify_one();
@@ -261,12 +273,12 @@ fn scan(
     let mut due: Vec<_> = idle.filter(|copier| copier.is_due(context)).collect();
     due.sort_by_key(|copier| std::cmp::Reverse(copier.stepped_at));
     let (urgent, regular): (Vec<_>, Vec<_>) =
-        due.into_iter().partition(|it| it.is_awaited() || it.is_of_registry());
+        due.into_iter().partition(|copier| copier.is_awaited() || copier.is_of_registry());
     let ids = |copiers: Vec<&Copier>| copiers.into_iter().map(|it| it.view.id).collect();
     (ids(urgent), ids(regular))
 }
 
-/// Limits the log to one warning in a while: an outage fails every partition.
+/// Limits the rate of warnings, because an outage of the store fails every partition.
 #[derive(Default)]
 struct Warnings(Option<Instant>);
 

@@ -17,14 +17,15 @@ use crate::{Context, progress};
 const TIMEOUT: Duration = Duration::from_secs(3);
 const IN_FLIGHT: usize = 30;
 
-/// What each leader has to report. Partitions without a leader count under `None`.
+/// The digest of partitions and leader epochs that each leader must report. Partitions without a
+/// leader count under `None`.
 pub(super) type Digests = BTreeMap<Option<BrokerId>, u64>;
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Poll {
     /// Whether the leader of every partition sees the catalog, and has caught up with its predecessor's records.
     pub(super) is_complete: bool,
-    /// Whether a broker has found the bucket ahead of it.
+    /// Whether a broker has found that the bucket has a later state than the broker itself.
     pub(super) is_outdated: bool,
     /// Whether the store no longer has the catalog.
     pub(super) is_catalog_lost: bool,
@@ -41,8 +42,10 @@ pub(super) async fn brokers(
     let asking = stream::iter(running(image)).map(|id| ask(context, id, &request).boxed());
     let outcomes: Vec<_> = asking.buffered(IN_FLIGHT).collect().boxed().await;
     let mut expected = long_scan(image.topic_count(), || digests(image, is_copied));
-    let (key, mut other_keys) = (handle.key().map(BackupKey::fingerprint), Vec::new());
-    let (mut is_missed, mut is_outdated) = (false, false);
+    let key = handle.key().map(BackupKey::fingerprint);
+    let mut other_keys = Vec::new();
+    let mut is_missed = false;
+    let mut is_outdated = false;
     for (id, outcome) in outcomes {
         let Ok(response) = outcome else { continue };
         is_missed |= !response.sees_object;

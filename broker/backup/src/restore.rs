@@ -61,7 +61,7 @@ struct Restore<'a> {
     request: &'a RestoreRequest,
     cluster_id: &'a str,
     plan: &'a Plan,
-    /// That of the plan.
+    /// The catalog of `plan`.
     catalog: &'a Catalog,
     report: &'a Report,
     in_flight: Semaphore,
@@ -85,7 +85,9 @@ async fn restore_step(
         let message = "this broker has no bucket; start all nodes with the backup's `bucket_url`";
         return Err(Failure::new(ErrorCode::InvalidRequest, message));
     };
-    let (broker, bucket, request) = (&broker, &handle.bucket, &request);
+    let broker = &broker;
+    let bucket = &handle.bucket;
+    let request = &request;
     let restoring = async {
         broker.await_current(request.timeout_ms).await?;
         await_latest_metadata(broker, request).await?;
@@ -113,9 +115,10 @@ async fn restore_step(
         response.is_cut_outdated = report.is_cut_outdated();
         Ok(response)
     };
-    // Unlike other requests, it may ask for any time, because the check of a large topic cannot be divided.
-    let (wait, shutdown) =
-        (Duration::from_millis(request.timeout_ms.into()), broker.tasks.shutdown());
+    // Unlike other requests, a step may ask for any timeout, because the check of a large topic
+    // cannot be divided.
+    let wait = Duration::from_millis(request.timeout_ms.into());
+    let shutdown = broker.tasks.shutdown();
     let outcome = shutdown.or_stop(tokio::time::timeout(wait, Box::pin(restoring))).await;
     let stopping = || Failure::new(ErrorCode::NotReady, format!("node {} is stopping", broker.id));
     outcome.ok_or_else(stopping)?.unwrap_or_else(|_elapsed| {
@@ -125,8 +128,9 @@ async fn restore_step(
     })
 }
 
-/// Each step decides from the metadata what is restored already, and another node may have run the step
-/// before it. With older metadata, it would skip a topic's offsets, or replace a user's new password.
+/// Each step decides from the metadata what is restored already, and another node may have run the
+/// step before it. With older metadata, a step would skip a topic's offsets, or replace a user's
+/// new password.
 async fn await_latest_metadata(broker: &Guarded, request: &RestoreRequest) -> Result<(), Failure> {
     // This expires before the step does, so that the client learns the cause.
     let wait = CONTROLLER_TIMEOUT.min(timeout(request.timeout_ms) / 2);
@@ -165,7 +169,8 @@ impl Restore<'_> {
             }
             RestoreStep::Survey { topics } if topics.len() <= TOPICS_MAX => {
                 response.topics = Box::pin(topics::survey(self, topics)).await?;
-                // Such a topic has a cut of its own.
+                // A topic that is wanted as it was at its deletion has a cut of its own, so the
+                // plan's cut does not apply.
                 let is_deleted = |(id, _): &(TopicId, String)| {
                     listing::by_id(self, *id).is_ok_and(|topic| self.is_wanted_as_deleted(topic))
                 };
@@ -189,7 +194,7 @@ impl Restore<'_> {
             RestoreStep::SurveyGroups { partition, topic, groups } => {
                 let saved = Box::pin(groups::due(self, *partition, *topic)).await?;
                 response.active_groups =
-                    groups.iter().filter(|it| saved.contains(*it)).cloned().collect();
+                    groups.iter().filter(|group| saved.contains(*group)).cloned().collect();
             }
             _ => {
                 let message = format!("a step of a restore has at most {TOPICS_MAX} topics");
@@ -238,7 +243,8 @@ impl Restore<'_> {
         self.plan.choice.is_own
     }
 
-    /// Notes a consistent cut that is too old for a record that it lacks, unless a time is wanted.
+    /// Notes that the consistent cut is outdated if it is much older than a record that it lacks.
+    /// This does not apply to a restore to a given time.
     fn note_left_out(&self, record_ms: Option<TimestampMs>) {
         let both = self.plan.consistent().zip(record_ms).filter(|_| self.request.at_ms.is_none());
         if both.is_some_and(|(cut, record_ms)| self.plan.is_behind(cut.at_ms, record_ms)) {

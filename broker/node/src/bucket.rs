@@ -60,12 +60,12 @@ pub struct BucketHandle {
     state: Mutex<NodeState>,
 }
 
-/// What concerns no single partition.
+/// The state of the backup that concerns no single partition.
 #[derive(Debug, Default)]
 pub struct NodeState {
     /// Why the store has not passed its check.
     pub check_problem: Option<String>,
-    /// Whether it has. Reads do not wait for that.
+    /// Whether the store has passed its check. Reads do not wait for the check.
     pub is_writable: bool,
     pub catalog_problem: Option<String>,
     /// Why this node or another seems to have a different bucket or key.
@@ -91,7 +91,7 @@ pub struct NodeState {
     pub cut_problem: Option<String>,
     /// How long the last consistent cut has paused appends.
     pub cut_pause: Duration,
-    /// When the last attempt began that has answered an operator's request, or given it up.
+    /// The start of the last attempt at a cut that has completed or abandoned an operator's check.
     pub cut_checked: Option<Instant>,
     /// The id of the consistent cut for which this broker is paused, and the commits of its decisions.
     pub cut_commits: (u64, Vec<oneshot::Receiver<()>>),
@@ -104,7 +104,7 @@ pub struct NodeState {
     pub copy_asked: Option<Instant>,
     /// An operator waits for a check of all objects that begins after this.
     pub check_asked: Option<Instant>,
-    /// On the active controller's node: when it last began to write the catalog for that.
+    /// On the active controller's node: when it last began to write the catalog for such a check.
     pub metadata_checked: Option<Instant>,
 }
 
@@ -122,7 +122,8 @@ pub struct CutStatus {
     /// active controller.
     pub current_at: Instant,
     pub is_stored: bool,
-    /// Until then, the time of the newest cut that the bucket has from an earlier active controller.
+    /// Until the first cut is stored: the time of the newest cut that the bucket has from an
+    /// earlier active controller.
     pub inherited_ms: Option<TimestampMs>,
 }
 
@@ -135,9 +136,10 @@ pub struct Timing {
     /// Records wait this long for their upload. The rest of the lag is left for the wait for a step,
     /// the upload itself and the next cut.
     pub upload: Duration,
-    /// Between a partition's regular commits.
+    /// The interval between a partition's regular commits.
     pub commit: Duration,
-    /// Between sweeps, and so for how long an unreferenced object is kept at least.
+    /// The interval between sweeps, and thus the minimum time for which an unreferenced object is
+    /// kept.
     pub grace: Duration,
     pub keep_deleted: Duration,
 }
@@ -208,7 +210,7 @@ impl BucketHandle {
         self.offloads_when_full.unwrap_or(image.founding_level().is_none())
     }
 
-    /// Whether it does so only because the cluster is older than the setting.
+    /// Whether a full disk offloads records only because the cluster is older than the setting.
     pub fn offloads_unasked(&self, image: &Image) -> bool {
         self.offloads_when_full.is_none() && self.offloads_when_full(image)
     }
@@ -223,7 +225,8 @@ impl BucketHandle {
 }
 
 fn read_key(config: &NodeConfig) -> Option<Result<BackupKey, String>> {
-    let (path, mut content) = (config.bucket_key_file.as_ref()?, Vec::new());
+    let path = config.bucket_key_file.as_ref()?;
+    let mut content = Vec::new();
     let read = fs::File::open(path).and_then(|it| it.take(KEY_BYTES_MAX).read_to_end(&mut content));
     let key = read.map_err(|error| error.to_string());
     let key = key.and_then(|_| BackupKey::new(&content).map_err(|error| error.to_string()));
@@ -237,7 +240,8 @@ fn read_key(config: &NodeConfig) -> Option<Result<BackupKey, String>> {
 pub fn open(config: &NodeConfig, cluster_id: &str) -> Option<Bucket> {
     let url = config.bucket_url.as_ref()?;
     if let Some(directory) = url.directory() {
-        // Not its parents, so that an unmounted disk is an error. Opening reports a failure.
+        // The parent directories are not created, so that an unmounted disk is an error. Opening
+        // the bucket reports a failure.
         drop(fs::create_dir(directory));
     }
     Some(match CloudStore::open(url) {

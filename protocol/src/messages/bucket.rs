@@ -40,15 +40,16 @@ pub struct DescribeBucketResponse {
     /// The recovery point: the bucket has everything that was committed this long ago, except in
     /// `unprotected` partitions.
     pub lag_ms: u64,
-    /// All partitions of listed topics that it leads, so that a client can tell whether every one has a leader.
-    /// The first unfenced broker adds the leaderless partitions with `copy_to_bucket=false`.
+    /// The number of partitions of listed topics that the broker leads, so that a client can tell
+    /// whether every one has a leader. The first unfenced broker adds the leaderless partitions
+    /// with `copy_to_bucket=false`.
     pub led_partitions: u32,
-    /// Those that it copies.
+    /// How many of the led partitions the broker copies.
     pub partitions: u32,
-    /// Those whose recovery point is unknown, because the bucket has not caught up with them since
-    /// this broker became their leader.
+    /// How many of the copied partitions have an unknown recovery point, because the bucket has not
+    /// caught up with them since this broker became their leader.
     pub unprotected: u32,
-    /// Their size in the bucket.
+    /// The size of the copied partitions in the bucket.
     pub size_bytes: u64,
     /// Some of the reasons why copying fails.
     pub problems: Vec<String>,

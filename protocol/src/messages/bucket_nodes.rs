@@ -1,4 +1,5 @@
-//! What nodes ask each other for backups and restores. See `docs/design/object-storage.md`.
+//! The requests that nodes send to each other for backups and restores. See
+//! `docs/design/object-storage.md`.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,27 +12,29 @@ use crate::{Offset, TimestampMs, TopicId, TopicPartition};
 pub struct BackupProgressRequest {
     /// The name of an object that the sender has written.
     pub object: String,
-    /// The time of the newest cut, from the active controller's node. Without it, the response says nothing about
-    /// partitions.
+    /// The time of the newest cut, which only the active controller's node sends. Without it, the
+    /// response says nothing about partitions.
     pub cut_ms: Option<TimestampMs>,
-    /// It is ignored.
+    /// Receivers ignore this field. It stays because fields are identified by their position.
     unused: bool,
-    /// With `cut_ms`: identifies the writer of the object. Another store can have one of that name.
+    /// Set together with `cut_ms`: the id of the writer of `object`, because another store can have
+    /// an object of the same name.
     pub writer: String,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct BackupProgressResponse {
-    /// Whether the receiver's bucket has that object.
+    /// Whether the receiver's bucket has the request's `object`.
     pub sees_object: bool,
     /// The broker's clock.
     pub wall_ms: TimestampMs,
-    /// A sum of hashes of the partitions and leader epochs whose recovery point is known.
+    /// The sum of one hash for each partition that the broker leads and whose recovery point is
+    /// known. The hash covers the partition and its leader epoch.
     pub digest: u64,
-    /// The bucket has all that was committed in them this long ago.
+    /// The bucket has every record that was committed in the partitions of `digest` this long ago.
     pub lag_ms: u64,
-    /// No record of them is later than this. A controller of 0.5.0 needs that.
+    /// No record of those partitions is later than this time. Only a controller of 0.5.0 needs it.
     pub changed_ms: TimestampMs,
     /// Always 0.
     unused_time: TimestampMs,
@@ -49,7 +52,8 @@ pub struct BackupProgressResponse {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ConsistentCutRequest {
-    /// Unique to an attempt. With `Prepare`, that of the last cut that was stored.
+    /// An id that is unique to one attempt at a cut. With `Prepare`, the id of the last cut that
+    /// was stored.
     pub id: u64,
     pub step: CutStep,
 }
@@ -82,20 +86,22 @@ pub enum CutStep {
 #[non_exhaustive]
 pub struct ConsistentCutResponse {
     /// From `Prepare` and `Pause`: a sum of hashes of the partitions, transaction coordinators and
-    /// leader epochs that take part. From `Close`: the sum of the leader epochs, plus one for each.
+    /// leader epochs that take part. From `Close`: the sum of the leader epochs, plus one for each
+    /// partition.
     pub digest: u64,
-    /// Whether all its partitions are as in the cut that `Prepare` names.
+    /// Whether all of the broker's partitions are still as in the cut that `Prepare` names.
     pub is_unchanged: bool,
     /// The broker's clock before the pause.
     pub wall_ms: TimestampMs,
     /// The producers whose transactions are decided as commits, and may lack markers.
     pub committing: Vec<i64>,
-    /// `None`: the bucket does not reach all of them yet.
+    /// The positions of the broker's partitions. `None`: the bucket does not have all records up to
+    /// these positions yet.
     pub positions: Option<Vec<(TopicPartition, CutPosition)>>,
     /// From the active controller's node: the metadata index that the catalog has.
     #[serde(default)]
     pub cataloged_index: u64,
-    /// From `Close`: where the logs end. `positions` then has what the bucket has of them.
+    /// From `Close`: where the logs end. `positions` then says how much of each log the bucket has.
     #[serde(default)]
     pub log_ends: Vec<(TopicPartition, Offset)>,
 }
@@ -121,14 +127,14 @@ pub struct CutPosition {
 pub struct RestoreQueueRequest {
     pub group: String,
     pub partition: TopicPartition,
-    /// The frontier of the part before. `None` in the first.
+    /// The frontier of the previous part, or `None` in the first part.
     pub after: Option<Offset>,
     /// `None` if the partition only has dead letters of the group.
     pub frontier: Option<Offset>,
     pub pages: Vec<QueuePage>,
     /// The dead letters below this offset were redriven.
     pub redriven: Option<Offset>,
-    /// Later letters that were redriven too.
+    /// Dead letters above `redriven` that were redriven too.
     #[serde(default)]
     pub redriven_later: super::OffsetSet,
 }

@@ -68,7 +68,8 @@ async fn read(bucket: &Bucket, manifest: &Manifest) {
         drop(bucket.manifest(&to).await);
         let start = Start::Time { at_ms, trims: &[(10_000, 15), (50_000, 1_000)] };
         drop(restore::plan(bucket, DIR, Wanted { start, ..Wanted::default() }).await);
-        let (cut, mut position) = (ConsistentCut::default(), CutPosition::default());
+        let cut = ConsistentCut::default();
+        let mut position = CutPosition::default();
         (position.start, position.end, position.manifest) = (3, 9, 1);
         for start in [Start::Cut(&cut, Some(&position)), Start::Cut(&cut, None)] {
             drop(
@@ -220,7 +221,9 @@ impl Store for Objects {
     fn list(&self, dir: String) -> Reply<'_, Vec<Listed>> {
         self.with(|all| {
             let below = all.iter().filter(|(name, _)| layout::is_in(name, &dir));
-            below.map(|(name, it)| Listed::new(name.clone(), it.len() as u64, NOW_MS)).collect()
+            below
+                .map(|(name, content)| Listed::new(name.clone(), content.len() as u64, NOW_MS))
+                .collect()
         })
     }
 

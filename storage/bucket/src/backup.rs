@@ -43,7 +43,8 @@ pub struct Backup {
 pub struct Uncataloged {
     /// As its directory describes it.
     pub topic: CatalogTopic,
-    /// False if it came and went between two catalogs. Otherwise the next catalog is lost, or was not written yet.
+    /// False if the topic was created and deleted between two catalogs. Otherwise the next catalog
+    /// is lost, or has not been written yet.
     pub is_missing: bool,
     /// A time by which its newest record was committed, if that is known.
     pub newest_ms: Option<TimestampMs>,
@@ -88,12 +89,13 @@ impl Backup {
         self.catalog.metadata_index > 0
     }
 
-    /// Whether `bucket clean` has deleted it, except for the objects that restored topics use.
+    /// Whether `bucket clean` has deleted the backup, except for the objects that restored topics
+    /// use.
     pub fn is_cleaned(&self) -> bool {
         self.catalog_damage.is_none() && self.has_catalog() && self.catalog.interval_ms == 0
     }
 
-    /// A time up to which it has all partitions. 0.3.0 stored none.
+    /// A time up to which the backup has all partitions. Release 0.3.0 stored no such time.
     pub fn cut_ms(&self) -> Option<TimestampMs> {
         self.cut.as_ref().map(|cut| cut.at_ms).or(self.time_cut.at_ms())
     }
@@ -111,7 +113,7 @@ impl Backup {
         self.uncataloged.iter().filter(|it| it.is_missing)
     }
 
-    /// Whether it may have a topic whose name counts.
+    /// Whether the backup may have a topic for whose name `counts` is true.
     pub fn may_have(&self, counts: impl Fn(&str) -> bool) -> bool {
         self.damage().next().is_some()
             || self.missing_topics().next().is_some()
@@ -163,7 +165,9 @@ impl Backup {
     ) -> Result<Option<Uncataloged>, BucketError> {
         let listed = bucket.list(&layout::topic(cluster_id, topic_id)).await?;
         let count = listed.iter().filter_map(partition_index).max().map_or(0, |last| last + 1);
-        let (mut described, mut oldest_ms, mut newest_ms) = (None, TimestampMs::MAX, None);
+        let mut described = None;
+        let mut oldest_ms = TimestampMs::MAX;
+        let mut newest_ms = None;
         for objects in listed.chunk_by(|one, next| partition_index(one) == partition_index(next)) {
             let Some(partition) = partition_index(&objects[0]) else { continue };
             let dir = layout::partition(cluster_id, TopicPartition { topic_id, partition });
@@ -196,7 +200,7 @@ fn partition_index(object: &Listed) -> Option<u32> {
 fn has_records(manifest: &Manifest, objects: &[Listed]) -> bool {
     let is_unborn = manifest.number == 1 && manifest.restored.is_some();
     let markers = manifest.entries.last().filter(|_| is_unborn).map(|last| &last.object);
-    objects.iter().any(|it| layout::is_data(&it.name) && Some(&it.name) != markers)
+    objects.iter().any(|object| layout::is_data(&object.name) && Some(&object.name) != markers)
         || !is_unborn && manifest.start < manifest.end
 }
 

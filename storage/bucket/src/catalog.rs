@@ -17,7 +17,8 @@ use crate::{
     old_data,
 };
 
-/// Catalogs that are kept, for readers that are in progress and for people.
+/// The number of catalogs that are kept, for readers that are in progress and for manual
+/// inspection.
 const KEPT: usize = 10;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +42,8 @@ pub struct Catalog {
     /// The cluster's `bucket_lag`. `None`: 0.3.0 wrote the catalog, so it lacks the fields below.
     #[serde(default, rename = "bucket_lag_ms")]
     pub lag_ms: Option<u64>,
-    /// The same from 0.4.0 and 0.5.0. Without it, they know that their [`crate::TimeCut`] is outdated.
+    /// The `bucket_lag` under the name that 0.4.0 and 0.5.0 use. It is never written, and its
+    /// absence tells those releases that their [`crate::TimeCut`] is outdated.
     #[serde(default, rename = "lag_ms", skip_serializing)]
     old_lag_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -54,7 +56,7 @@ pub struct Catalog {
     /// The cluster-wide topic defaults in effect.
     #[serde(default, skip_serializing_if = "is_default")]
     pub topic_defaults: TopicSettings,
-    /// The names of those that were set dynamically.
+    /// The names of the topic defaults that were set dynamically.
     #[serde(default, skip_serializing_if = "is_default")]
     pub dynamic_topic_defaults: BTreeSet<String>,
 }
@@ -68,12 +70,12 @@ pub struct CatalogTopic {
     pub replication_factor: u16,
     /// Its own settings, and those that it inherits from the cluster's defaults.
     pub settings: TopicSettings,
-    /// The names of the inherited ones.
+    /// The names of the settings that are inherited.
     #[serde(default, skip_serializing_if = "is_default")]
     pub inherited: BTreeSet<String>,
-    /// By the store's clock.
+    /// When the topic was deleted, by the store's clock.
     pub deleted_ms: Option<TimestampMs>,
-    /// The same by the active controller's clock, or 0.
+    /// When the topic was deleted, by the active controller's clock. 0 if that is unknown.
     #[serde(default, skip_serializing_if = "is_default")]
     pub deleted_wall_ms: TimestampMs,
     /// Whether it has been deleted for so long that its objects are being deleted.
@@ -146,7 +148,8 @@ impl Catalog {
         at_ms: Option<TimestampMs>,
         or_deleted: bool,
     ) -> BTreeMap<&str, &CatalogTopic> {
-        // Those that were not deleted yet come first, and among them the one that went next.
+        // Topics that were not deleted yet at that time rank first, and among them the one that was
+        // deleted next.
         let rank = |topic: &CatalogTopic| match (topic.gone_ms(), at_ms) {
             (None, _) => (false, TimestampMs::MAX),
             (Some(deleted_ms), Some(at_ms)) if deleted_ms > at_ms => (false, deleted_ms),

@@ -3,8 +3,9 @@
 //!
 //! Invariants:
 //! - A claim is registered after its claimant's first manifest exists, and before its topic does.
-//! - It is released only when the claimant needs no object of that partition, and then for good. So the order
-//!   of the documents does not matter, and none is ever deleted while a claim is held.
+//! - A claim is released only when the claimant needs no object of that partition, and then for
+//!   good. So the order of the documents does not matter, and none is ever deleted while a claim is
+//!   held.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -85,7 +86,8 @@ impl Bucket {
             register = Arc::default();
         }
         while let Some(content) = read(register.next_number()).await? {
-            let (number, register) = (register.next_number(), Arc::make_mut(&mut register));
+            let number = register.next_number();
+            let register = Arc::make_mut(&mut register);
             match document::decode(&name(number), &content) {
                 Err(error) if error.is_damage() => {}
                 changes => register.all.extend(changes?),
@@ -112,8 +114,9 @@ impl Bucket {
 
     /// Releases all claims of the partitions below `dir`, which are about to be deleted.
     pub(crate) async fn release_claims_of(&self, dir: &str) -> Result<(), BucketError> {
-        let is_own =
-            |claim: &&str| layout::claimant(claim).is_some_and(|it| layout::is_in(&it, dir));
+        let is_own = |claim: &&str| {
+            layout::claimant(claim).is_some_and(|claimant| layout::is_in(&claimant, dir))
+        };
         for cluster_id in self.clusters().await? {
             let register = self.claims(&cluster_id).await?;
             let own = register.held(&cluster_id).filter(is_own).map(str::to_owned).collect();

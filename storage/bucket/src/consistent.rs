@@ -24,10 +24,10 @@ use crate::{
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConsistentCut {
-    /// From its name.
+    /// The cut's number, which is taken from the name of its object.
     #[serde(skip)]
     pub number: u64,
-    /// The moment is later than this by every broker's clock.
+    /// The moment of the cut is later than this time by every broker's clock.
     pub at_ms: TimestampMs,
     /// The partitions of each topic, by its id. A topic that was not being copied has none.
     pub topics: BTreeMap<String, Vec<CutPosition>>,
@@ -44,9 +44,10 @@ pub struct ConsistentCut {
 /// The settings at a cut.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CutMetadata {
-    /// The [`crate::Catalog::metadata_index`] that the newest catalog has at least.
+    /// The minimum [`crate::Catalog::metadata_index`] of the newest catalog. A lower index shows
+    /// that catalogs are lost.
     pub catalog_index: u64,
-    /// These are as in a [`crate::Catalog`], without deleted topics.
+    /// This field and the following ones are as in a [`crate::Catalog`], without deleted topics.
     pub lag_ms: u64,
     pub topics: Vec<CatalogTopic>,
     pub topic_defaults: TopicSettings,
@@ -60,7 +61,7 @@ impl CutMetadata {
 }
 
 impl ConsistentCut {
-    /// The newest one of a cluster that can be read, and that is not later than `at_ms`.
+    /// The newest cut of a cluster that can be read, and that is not later than `at_ms`.
     pub async fn newest(
         bucket: &Bucket,
         cluster_id: &str,
@@ -103,7 +104,8 @@ impl ConsistentCut {
         }
     }
 
-    /// Stores it as the cut of a topic that has just been deleted. It is purged with the topic.
+    /// Stores this cut as that of a topic that has just been deleted. The cut is purged with the
+    /// topic.
     pub async fn store_for_deleted(
         &self,
         bucket: &Bucket,
@@ -120,9 +122,9 @@ impl ConsistentCut {
         let is_possible = |CutPosition { start, end, open, .. }: &CutPosition| {
             start <= end
                 && i64::try_from(end.saturating_add(open.len() as u64)).is_ok()
-                && open
-                    .iter()
-                    .all(|(it, first)| first < end && it.producer_id >= 0 && it.epoch >= 0)
+                && open.iter().all(|(producer, first)| {
+                    first < end && producer.producer_id >= 0 && producer.epoch >= 0
+                })
         };
         if !cut.topics.values().flatten().all(is_possible) {
             return Err(BucketError::corrupt(name, "a partition has impossible offsets"));
@@ -154,7 +156,7 @@ pub struct ConsistentCutWriter {
     /// For how long a cut is kept after the next one was stored, by the store's clock.
     kept: Duration,
     sweep_interval: Duration,
-    /// With the time of the last listing. `None` at first and after a failure.
+    /// The stored cuts, with the time of their last listing. `None` at first and after a failure.
     chain: Option<(Chain, Instant)>,
 }
 
@@ -163,7 +165,7 @@ impl ConsistentCutWriter {
         Self { dir: layout::consistent_cuts(cluster_id), kept, sweep_interval, chain: None }
     }
 
-    /// Makes it the newest cut, and returns its number.
+    /// Stores `cut` as the newest cut, and returns its number.
     pub async fn store(
         &mut self,
         bucket: &Bucket,

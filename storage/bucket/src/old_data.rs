@@ -70,12 +70,14 @@ use crate::{Bucket, BucketError, Intact, chain, document};
 /// How far a time by the store's clock may be behind: stores report whole seconds.
 const CLOCK_SLACK_MS: TimestampMs = 2_000;
 
-/// When an event happened at the latest, of which only the store's time is known.
+/// The latest time at which an event can have happened, if only its time by the store's clock is
+/// known.
 pub(crate) fn store_time_max(store_ms: TimestampMs) -> TimestampMs {
     store_ms.saturating_add(CLOCK_SLACK_MS)
 }
 
-/// When an event happened at the latest. A `wall_ms` of 0 means that only the store's time was stored.
+/// The latest time at which an event can have happened. A `wall_ms` of 0 means that only the
+/// store's time was stored.
 pub(crate) fn latest_ms(wall_ms: TimestampMs, store_ms: TimestampMs) -> TimestampMs {
     if wall_ms == 0 { store_time_max(store_ms) } else { wall_ms }
 }

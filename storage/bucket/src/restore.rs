@@ -27,23 +27,24 @@ pub struct Wanted<'a> {
 
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Start<'a> {
-    /// As in the manifest.
+    /// The log start of the newest manifest.
     #[default]
     Newest,
-    /// As at this cut, in which the partition has this position, or else none.
+    /// The log start at this cut, with the partition's position in the cut if it has one.
     Cut(&'a ConsistentCut, Option<&'a CutPosition>),
-    /// As at this time, for a backup without a cut. See [`crate::TimeCut::trims`].
+    /// The log start at this time, for a backup without a cut. See [`crate::TimeCut::trims`].
     Time { at_ms: TimestampMs, trims: &'a [(TimestampMs, Offset)] },
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum End {
-    /// As in the manifest.
+    /// The end of the newest manifest.
     #[default]
     Newest,
-    /// As at the cut of [`Start::Cut`].
+    /// The end at the cut of [`Start::Cut`].
     Cut,
-    /// As at this time, but never before the cut of [`Start::Cut`], whose groups have counted on its records.
+    /// The end at this time, but never before the cut of [`Start::Cut`], because the restored group
+    /// offsets rely on that cut's records.
     Time(TimestampMs),
 }
 
@@ -64,32 +65,34 @@ impl Wanted<'_> {
 pub enum Reach {
     /// As far as the partition was copied: until this time, or until a later cut.
     Copied(TimestampMs),
-    /// Until this time. It leaves out records that were copied, so a later cut says nothing about it.
+    /// Until this time. The plan leaves out records that were copied, so a later cut does not
+    /// extend its reach.
     Before(TimestampMs),
-    /// The leader did not see when the records around its end were committed, so it may lack earlier ones or
-    /// have later ones.
+    /// The leader did not see when the records around the plan's end were committed, so the plan
+    /// may lack earlier records or have later ones.
     Unknown,
 }
 
 /// A partition as it would be restored.
 #[derive(Debug)]
 pub struct Plan {
-    /// It has no history.
+    /// The restored state, as a manifest without history.
     pub state: Manifest,
     pub reach: Reach,
-    /// The start after the trims that it undoes.
+    /// The log start after the trims that this plan undoes.
     pub undone_to: Option<Offset>,
     /// Whether its end was found by the records' own timestamps.
     pub is_approximate: bool,
-    /// The wanted time is before this one, from which on the backup has every earlier state.
+    /// Set if the wanted time is before the backup's history. It is the time from which the backup
+    /// has every earlier state.
     pub history_ms: Option<TimestampMs>,
     /// A manifest is missing or corrupt, so the state is an older one, or empty.
     pub damage: Option<BucketError>,
     /// Whether it ends at the cut's position.
     pub is_at_cut: bool,
-    /// How many offsets the backup has after that.
+    /// How many offsets the backup has after the cut's position.
     pub left_out: u64,
-    /// A time by which the newest of them was committed.
+    /// A time by which the newest record that is left out was committed.
     pub left_out_until_ms: Option<TimestampMs>,
     ending: Ending,
     /// The last manifest whose records a later one has replaced, or 0.
@@ -198,11 +201,13 @@ impl Plan {
         if let Some(superseded) = superseded {
             self.state = bucket.manifest_numbered(dir, superseded.number).await?;
         }
-        // Entries below the start can have the end, if they were deleted after that time.
+        // The start is chosen first, because the end can be in entries below the current start, if
+        // those were deleted after the wanted time.
         self.choose_start(wanted);
         let end = end::find(bucket, dir, &self.state, at_ms).await?;
         self.is_approximate = end.is_approximate;
-        // What a replaced manifest lacks is only in its successor. Earlier releases stored no time for that.
+        // The records that a superseded manifest lacks are only in its successor. Earlier releases
+        // stored no time until which such a manifest was complete.
         let superseded = superseded.filter(|it| it.wall_ms > 0 && end.offset == self.state.end);
         let since_ms = end.left_out_since_ms().or(superseded.map(|it| it.complete_ms));
         let dated = since_ms.map_or(self.reach, Reach::Before);
@@ -239,7 +244,8 @@ impl Plan {
                     trims.iter().filter(|(trim_ms, _)| *trim_ms <= ms).map(|(_, to)| *to).max()
                 };
                 trimmed_to = trimmed_to.max(trimmed_by(end_ms));
-                // Retention would delete its records again, unless the end is earlier too.
+                // Deletions by retention are undone only if the end is earlier too. Otherwise
+                // retention would delete the records again.
                 let undoes_retention = wanted.end != End::Newest;
                 let mut past = state.starts.iter().filter(|past| past.is_trim || undoes_retention);
                 let past = past.find(|past| is_later(past.wall_ms, past.until_ms, at_ms));
@@ -287,8 +293,9 @@ impl Plan {
         if first.entries.is_empty() || self.read_at.elapsed() < grace {
             return Ok(first);
         }
-        // The check of a large partition always takes longer. Its claim is in time for the objects
-        // that the source has not dropped yet, unless a sweep has deleted it as abandoned.
+        // The check of a large partition always takes longer than the grace period. The claim still
+        // protects the objects that the source has not dropped yet, unless a sweep has deleted the
+        // claim as abandoned.
         if claimed_at.elapsed() < grace {
             match is_still_referenced(bucket, from, self.read_number, to, &first).await {
                 Ok(true) => return Ok(first),
@@ -340,8 +347,10 @@ pub fn is_visible(entry: &Entry, batch: &Batch) -> bool {
     let is_aborted = || {
         let open = entry.aborted.partition_point(|one| one.last_offset < header.base_offset);
         let mut aborted = entry.aborted[open..].iter();
-        aborted
-            .any(|it| it.producer_id == header.producer_id && it.first_offset <= header.base_offset)
+        aborted.any(|transaction| {
+            transaction.producer_id == header.producer_id
+                && transaction.first_offset <= header.base_offset
+        })
     };
     !(header.is_control() || header.is_transactional() && is_aborted())
 }

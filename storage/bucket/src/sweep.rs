@@ -3,8 +3,9 @@
 //! An object is deleted when two sweeps, a grace period apart, both found it unreferenced. That
 //! leaves time to readers with an older manifest, and to a restore that is about to claim it.
 //!
-//! Invariant: a listing only nominates objects. What spares them, manifests and the [register](crate::Register)
-//! of claims, is read by name, and a claimant whose manifest is not found spares the whole partition.
+//! Invariant: a listing only nominates objects. The documents that protect objects, manifests and
+//! the [register](crate::Register) of claims, are read by name. A claimant whose manifest is not
+//! found protects the whole partition.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -46,8 +47,8 @@ impl Sweeper {
         listed: Vec<Listed>,
         needed: &[&Entry],
     ) -> Result<(), BucketError> {
-        // A later leader uploads only after its first manifest. If the last sweep has listed one of
-        // its objects, this listing has a manifest of it.
+        // A later leader uploads objects only after its first manifest. So if the last sweep has
+        // listed one of that leader's objects, this listing has one of its manifests.
         writer.confirm_among(&listed)?;
         let snapshot = producers::newest(&listed, writer.manifest().start + 1);
         let needed = needed.iter().map(|entry| entry.object.as_str()).chain(snapshot);
@@ -105,12 +106,13 @@ impl Sweeper {
             bucket.release_claims(layout::cluster_of(first), claimed.obsolete).await?;
             bucket.store().delete(garbage).await?;
         }
-        let (unreferenced, swept_at) = (marked.into_iter().collect(), Some(Instant::now()));
+        let unreferenced = marked.into_iter().collect();
+        let swept_at = Some(Instant::now());
         *self = Self { unreferenced, swept_at, claimants: claimed.claimants };
         Ok(())
     }
 
-    /// Finds what other partitions need of these objects, which their own does not.
+    /// Finds which of these objects other partitions need, although their own partition does not.
     async fn examine_claims(
         &self,
         bucket: &Bucket,
@@ -126,10 +128,11 @@ impl Sweeper {
         let listed: BTreeSet<_> = names.iter().map(String::as_str).collect();
         for &claim in registered.union(&listed) {
             let Some(claimant) = layout::claimant(claim) else { continue };
-            let (dir, cluster_id) =
-                (layout::partition_of(claim).unwrap_or_default(), layout::cluster_of(&claimant));
+            let dir = layout::partition_of(claim).unwrap_or_default();
+            let cluster_id = layout::cluster_of(&claimant);
             let Some(manifest) = bucket.manifest(&claimant).await? else {
-                // A restore may be about to write it. A backup that was deleted by hand has released nothing.
+                // A restore may be about to write the claimant's manifest. A backup that was
+                // deleted by hand has not released its claims.
                 let is_held = registered.contains(claim)
                     && bucket.store().size(layout::in_use(cluster_id)).await?.is_some();
                 if is_held || names.contains(claim) && !self.unreferenced.contains(claim) {

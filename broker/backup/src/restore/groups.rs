@@ -37,7 +37,8 @@ use super::{
     verdict::{Internal, Lack, Shortfall},
 };
 
-/// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
+/// The number of groups that are restored concurrently. It is so small that `try_join_all` polls
+/// them in a fixed order, which keeps a simulated run repeatable.
 const GROUPS_IN_FLIGHT: usize = 30;
 pub(super) const ATTEMPT_TIMEOUT_MS: u32 = 5_000;
 /// Most groups with members that a response names.
@@ -57,7 +58,7 @@ pub(super) fn item(topic_id: TopicId, group: &str) -> String {
     format!("{topic_id} {group}")
 }
 
-/// By the id in the source.
+/// The targets by the topic's id in the source.
 pub(super) type Targets = BTreeMap<TopicId, Target>;
 
 /// Reports what [`restore`] would find, and changes nothing.
@@ -72,20 +73,21 @@ pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
 /// What the backup has of the groups in one partition of `__groups`.
 struct Progress {
     at_cut: Saved,
-    /// Empty unless it is later than the cut.
+    /// The state at the wanted time, or the newest. It is empty unless it is later than the cut.
     later: Saved,
     /// See [`positions::Commits::is_final`].
     is_final: bool,
 }
 
-/// The topics of the source, or `only` one. One that is not restored yet has the id 0.
+/// The targets of all topics of the source, or of the topic `only`. A topic that is not restored
+/// yet has the id 0.
 fn targets(restore: &Restore<'_>, only: Option<TopicId>) -> Targets {
     let image = restore.broker.image();
     let wanted = restore.catalog.topics.iter().filter(|it| only.is_none_or(|id| id == it.id));
-    let target = |it: &CatalogTopic| Target {
-        id: restored_as(&image, &it.name, it.id).unwrap_or(TopicId::ZERO),
-        partitions: it.partitions,
-        is_deleted: restore.is_deleted(it) && !restore.plan.choice.is_consistent,
+    let target = |topic: &CatalogTopic| Target {
+        id: restored_as(&image, &topic.name, topic.id).unwrap_or(TopicId::ZERO),
+        partitions: topic.partitions,
+        is_deleted: restore.is_deleted(topic) && !restore.plan.choice.is_consistent,
     };
     wanted.map(|it| (it.id, target(it))).collect()
 }
@@ -176,7 +178,8 @@ pub(crate) async fn restore(
     let commits = positions::Commits { at_cut: &saved.offsets, last: &later.offsets, is_final };
     let offsets = Box::pin(positions::translate(&mut starts, &targets, commits)).await?;
     Box::pin(commit_all(restore, offsets, &mut items, response)).await?;
-    let (saved, later) = (&saved.queues, &later.queues);
+    let saved = &saved.queues;
+    let later = &later.queues;
     Box::pin(queues::restore(&mut starts, &targets, &mut items, saved, later, response)).await?;
     response.active_groups.truncate(NAMED_MAX);
     items.store().await
@@ -192,7 +195,8 @@ async fn commit_all(
     let mut broker = restore.broker.clone();
     broker.log_in(Identity::Administrator);
     let mut committing = offsets.iter().map(|(group, offsets)| {
-        let (broker, what) = (&broker, format!("the offsets of group {}", quote(group)));
+        let broker = &broker;
+        let what = format!("the offsets of group {}", quote(group));
         async move {
             let outcome = restore.report.tolerate(what, commit(broker, group, offsets).await)?;
             Ok::<_, Failure>(outcome.map(|outcome| (group, outcome)))
@@ -211,7 +215,7 @@ async fn commit_all(
                 continue;
             }
             let topics: BTreeSet<_> =
-                offsets[group].iter().map(|it| it.partition.topic_id).collect();
+                offsets[group].iter().map(|offset| offset.partition.topic_id).collect();
             for topic_id in topics {
                 items.add(item(topic_id, group));
             }
@@ -226,7 +230,8 @@ async fn read(
     targets: &Targets,
     as_of: AsOf<'_>,
 ) -> Result<Saved, Failure> {
-    let (Restore { broker, .. }, mut saved) = (restore, Saved::default());
+    let Restore { broker, .. } = restore;
+    let mut saved = Saved::default();
     let Some(topic) = restore.groups_topic().filter(|_| !targets.is_empty()) else {
         return Ok(saved);
     };
@@ -247,7 +252,8 @@ async fn read(
 }
 
 pub(super) async fn coordinator(broker: &Guarded, group: &str) -> Result<BrokerId, Failure> {
-    let (key, timeout_ms) = (group.to_owned(), ATTEMPT_TIMEOUT_MS);
+    let key = group.to_owned();
+    let timeout_ms = ATTEMPT_TIMEOUT_MS;
     let find = FindCoordinatorRequest { kind: CoordinatorKind::Group, key, timeout_ms };
     Ok(known_coordinator(broker, &find).await?.broker)
 }
@@ -273,7 +279,7 @@ fn report_overtaken(
     for &OffsetToCommit { partition: TopicPartition { topic_id, partition }, offset, .. } in saved {
         let topic = image
             .topic_by_id(topic_id)
-            .map_or_else(|| topic_id.to_string(), |it| it.name.to_string());
+            .map_or_else(|| topic_id.to_string(), |topic| topic.name.to_string());
         let partition = format!("{topic}/{partition}");
         restore.report.add(&Shortfall::Overtaken { group: group.to_owned(), partition, offset })?;
     }
@@ -286,7 +292,8 @@ async fn commit(
     group: &str,
     offsets: &[OffsetToCommit],
 ) -> Result<Option<Committed>, Failure> {
-    let (mut all, mut failures) = (Committed::default(), 0);
+    let mut all = Committed::default();
+    let mut failures = 0;
     let mut rest = offsets.chunks(REQUEST_PARTITIONS_MAX).peekable();
     while let Some(some) = rest.peek() {
         match Box::pin(try_commit(broker, group, some)).await {
@@ -311,7 +318,8 @@ async fn try_commit(
     group: &str,
     offsets: &[OffsetToCommit],
 ) -> Result<Committed, Failure> {
-    let (group, timeout_ms) = (group.to_owned(), ATTEMPT_TIMEOUT_MS);
+    let group = group.to_owned();
+    let timeout_ms = ATTEMPT_TIMEOUT_MS;
     let partitions = Some(offsets.iter().map(|one| one.partition).collect());
     let fetch = FetchOffsetsRequest {
         group: group.clone(),
@@ -321,7 +329,8 @@ async fn try_commit(
         with_negative: false,
     };
     let existing = fetch_offsets_anywhere(broker.clone(), fetch).await?.partitions;
-    let (mut missing, mut overtaken) = (Vec::new(), Vec::new());
+    let mut missing = Vec::new();
+    let mut overtaken = Vec::new();
     for (saved, existing) in offsets.iter().zip(existing) {
         match existing.outcome? {
             None => missing.push(saved.clone()),

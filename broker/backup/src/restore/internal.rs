@@ -17,7 +17,8 @@ use super::{
     verdict::{self, Extent, Internal, Lack, Shortfall},
 };
 
-/// One step probes the objects of all partitions, so one at a time could take longer than its timeout.
+/// The number of objects that are probed concurrently. One step probes the objects of all
+/// partitions, and doing that one at a time could exceed its timeout.
 const PROBES_IN_FLIGHT: usize = 30;
 
 /// Which state of a partition is read.
@@ -99,7 +100,8 @@ impl<'a> Reader<'a> {
         let wanted = restore.plan.wanted(id, as_of.basis, as_of.end);
         let Plan { state, damage, history_ms, reach, .. } =
             Box::pin(plan(bucket, &dir, wanted)).await?;
-        let (cut, mut has_damaged_manifest) = (as_of.basis.cut(), damage.is_some());
+        let cut = as_of.basis.cut();
+        let mut has_damaged_manifest = damage.is_some();
         let lack = if let Some(damage) = damage {
             Some(Lack::Damage(damage.to_string()))
         } else if !topic.is_copied() || cut.is_some_and(|cut| cut.leaves_out(topic.id)) {
@@ -107,7 +109,7 @@ impl<'a> Reader<'a> {
         } else if history_ms.is_some() {
             Some(Lack::History)
         } else if state.start > 0 {
-            // Compaction never moves the log start.
+            // Compaction never moves the log start, so retention or a trim has deleted records.
             Some(Lack::OldestDeleted)
         } else if as_of.end == restore.plan.end() && as_of.end != End::Cut {
             let extent = Extent { id, end: state.end, reach, has_manifest: state.number > 0 };

@@ -24,7 +24,8 @@ const NAMESAKES_MAX: usize = 10;
 
 /// The topics whose names sort after this one.
 pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<BackupTopic>, Failure> {
-    let (items, image) = (Items::load_for_time(restore, PART).await?, restore.broker.image());
+    let items = Items::load_for_time(restore, PART).await?;
+    let image = restore.broker.image();
     restore.report.add_all(&verdict::of_cluster(restore.plan))?;
     if let Some(cut) = restore.plan.consistent() {
         Origins::load(restore).await?.refuse_others(&image)?;
@@ -50,7 +51,8 @@ pub(super) async fn page(restore: &Restore<'_>, after: &str) -> Result<Vec<Backu
     Ok(topics.take(TOPICS_MAX).collect())
 }
 
-/// Reports the topics that were created or deleted after the cut, and notes records from long after it.
+/// Reports the topics that were created or deleted after the cut, and notes whether the backup has
+/// records from long after the cut.
 async fn report_later_changes(restore: &Restore<'_>, cut: &ConsistentCut) -> Result<(), Failure> {
     let Restore { bucket, catalog, cluster_id, plan, report, .. } = restore;
     for topic in catalog.topics.iter().filter(|it| !it.is_expired) {
@@ -116,8 +118,9 @@ pub(super) async fn find(restore: &Restore<'_>, name: &str) -> Result<BackupTopi
     Ok(shown(&broker.image(), topic, name))
 }
 
-/// A running client creates a deleted topic again, and that one is hardly what the operator wants. A successor that was
-/// restored is wanted, unless it has lost records since.
+/// Fails if the name probably means an earlier topic than the last one with that name. A running
+/// client creates a deleted topic again, and the operator hardly wants that empty successor. A
+/// successor that was itself restored is accepted, unless it has lost records since.
 async fn refuse_successor(
     restore: &Restore<'_>,
     topic: &CatalogTopic,

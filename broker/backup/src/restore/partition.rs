@@ -26,7 +26,7 @@ pub(super) struct Task<'a> {
     pub(super) closed: Option<&'a ConsistentCut>,
     /// The new topic, whose first manifests are written. `None`: the backup is only examined.
     pub(super) to: Option<TopicId>,
-    /// Whether a leader downloads all its records before it serves any.
+    /// Whether the new leaders download all records before they serve any.
     pub(super) is_imported: bool,
 }
 
@@ -59,8 +59,8 @@ pub(super) async fn outline(
         broker.memory.bucket_writes.claim(bucket.object_bytes().try_into().unwrap_or(usize::MAX))
     };
     let id = TopicPartition { topic_id: topic.id, partition };
-    let (from, name) =
-        (layout::partition(restore.cluster_id, id), format!("{}/{partition}", topic.name));
+    let from = layout::partition(restore.cluster_id, id);
+    let name = format!("{}/{partition}", topic.name);
     let basis = restore.basis_of(topic, closed);
     let end = if restore.is_wanted_as_deleted(topic) { End::Newest } else { restore.plan.end() };
     let lease = if request.at_ms.is_some() { Some(claim_object().await) } else { None };
@@ -123,7 +123,8 @@ async fn check(
     plan: &mut Plan,
     is_imported: bool,
 ) -> Result<(), Failure> {
-    let (Restore { bucket, report, .. }, state) = (restore, &mut plan.state);
+    let Restore { bucket, report, .. } = restore;
+    let state = &mut plan.state;
     let listed = bucket.list(dir).await?;
     let lost = || verify::lost_manifest(dir, (state.number, 0), &listed);
     if let Some(damage) = plan.damage.take().or_else(lost) {
@@ -168,9 +169,11 @@ async fn check(
     Ok(())
 }
 
-/// Records from after the cut are beyond the recovery point, and may be absent unless a much later time is wanted.
+/// Reports the records of a gap as a shortfall. Records from after the cut are beyond the recovery
+/// point, so their absence is only a warning unless a much later time is wanted.
 fn check_gap(restore: &Restore<'_>, name: &str, gap: &Entry) -> Result<(), Failure> {
-    let (plan, since_ms) = (restore.plan, gap.marks.first().map_or(0, |mark| mark.until_ms));
+    let plan = restore.plan;
+    let since_ms = gap.marks.first().map_or(0, |mark| mark.until_ms);
     let is_later = plan.basis().at_ms().is_some_and(|cut_ms| since_ms > cut_ms);
     let is_due = plan.choice.at_ms.is_some_and(|at_ms| plan.is_behind(since_ms, at_ms));
     let shortfall =

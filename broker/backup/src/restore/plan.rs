@@ -15,7 +15,8 @@ use tidemark_bucket::{
 };
 use tidemark_protocol::{TimestampMs, TopicId, TopicPartition};
 
-/// Beyond a quarter of `bucket_lag`, this is left for a cut that is late, as during an election.
+/// The tolerance is `bucket_lag`, a quarter more, and this slack, which allows for a cut that is
+/// late, as during an election.
 const SLACK_MS: i64 = 10_000;
 
 /// What the operator has asked for.
@@ -31,7 +32,7 @@ pub(super) struct Choice {
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) choice: Choice,
-    /// Its catalog has the settings that are restored.
+    /// The backup, whose catalog has the settings that are restored.
     pub(super) backup: Backup,
     /// `None`: the backup has none up to the wanted time, or the restore needs none.
     pub(super) cut: Option<ConsistentCut>,
@@ -44,7 +45,8 @@ impl Plan {
     pub(super) fn new(mut backup: Backup, cut: Option<ConsistentCut>, choice: Choice) -> Self {
         assert!(cut.is_some() || !choice.is_consistent, "a consistent restore needs a cut");
         let is_newest = !choice.is_consistent && choice.at_ms.is_none();
-        // In its own cluster, a topic is restored beside others that have lost nothing.
+        // A topic that is restored to its newest state in its own cluster needs no cut, because the
+        // topics beside it have lost nothing.
         let cut = cut.filter(|_| !(is_newest && choice.is_own));
         let catalog = &mut backup.catalog;
         let excluded = catalog.topics.iter().filter(|it| !it.is_copied()).map(|it| it.id).collect();
@@ -60,7 +62,8 @@ impl Plan {
                 }
             }
             if catalog.metadata_index < metadata.catalog_index {
-                // The catalogs that named them are lost.
+                // The catalogs that named the cut's remaining topics are lost, so these topics are
+                // taken from the cut.
                 catalog.topics.extend(then.into_values().cloned());
             }
             if !is_newest {
@@ -83,8 +86,10 @@ impl Plan {
         let Some(cut) = self.consistent() else {
             return catalog.topics_at(self.choice.at_ms, false);
         };
-        let of_cut =
-            catalog.topics.iter().filter(|it| !it.is_expired && cut.topic(it.id).is_some());
+        let of_cut = catalog
+            .topics
+            .iter()
+            .filter(|topic| !topic.is_expired && cut.topic(topic.id).is_some());
         of_cut.map(|topic| (topic.name.as_str(), topic)).collect()
     }
 
@@ -142,7 +147,8 @@ impl Plan {
         reached_ms.into_iter().chain(copied_ms).min().map_or(Basis::Newest, Basis::Time)
     }
 
-    /// The state of a partition that begins at the basis.
+    /// Which state of a partition is wanted, if its log start comes from `basis` and its log ends
+    /// at `end`.
     pub(super) fn wanted<'a>(
         &'a self,
         id: TopicPartition,
@@ -157,7 +163,7 @@ impl Plan {
             Basis::Newest => (Start::Time { at_ms: TimestampMs::MAX, trims }, None),
         };
         let number_min =
-            position.map_or(0, |it| it.manifest).max(self.backup.expected_manifest(id));
+            position.map_or(0, |position| position.manifest).max(self.backup.expected_manifest(id));
         Wanted { start, end, number_min }
     }
 
@@ -166,7 +172,7 @@ impl Plan {
         if self.choice.is_consistent { End::Cut } else { self.extended_end() }
     }
 
-    /// Where they would end without the cut.
+    /// Where the logs would end if they were extended beyond the cut.
     pub(super) fn extended_end(&self) -> End {
         self.choice.at_ms.map_or(End::Newest, End::Time)
     }
@@ -176,7 +182,7 @@ impl Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Basis<'a> {
     Cut(&'a ConsistentCut),
-    /// For want of a cut.
+    /// The state at this time, which is used when there is no cut.
     Time(TimestampMs),
     Newest,
 }
@@ -194,7 +200,7 @@ impl<'a> Basis<'a> {
         }
     }
 
-    /// Where a log ends that is read as of it.
+    /// Where a log ends when it is read as of this basis.
     pub(super) fn end(self) -> End {
         match self {
             Self::Cut(_) => End::Cut,

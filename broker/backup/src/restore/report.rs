@@ -57,7 +57,8 @@ impl Report {
         self.lists.lock().expect("no holder panics")
     }
 
-    /// A client that would not report a shortfall gets an error instead, or a warning if it is only a doubt.
+    /// Adds a shortfall. A client that would not report shortfalls gets an error instead, or a
+    /// warning if the loss is not certain.
     pub(super) fn add(&self, shortfall: &Shortfall) -> Result<(), Failure> {
         let (shortfalls, warnings) = &mut *self.lists();
         match (self.accepts_shortfalls, shortfall.is_certain()) {

@@ -6,18 +6,20 @@ use tidemark_protocol::{Failure, messages::TopicSettings};
 /// What is known of a restored topic's age.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Age {
-    /// It has its newest records, the last of which is this old.
+    /// The topic has its newest records, the last of which is this old.
     Newest(Option<i64>),
-    /// It is as it was at an earlier time.
+    /// The topic is restored to an earlier time.
     Past,
-    /// Its settings may be from another time than its records.
+    /// The topic is restored to an earlier time, and its settings may be from another time than its
+    /// records.
     PastWithOtherSettings,
 }
 
 /// Removes the limits that would delete the records again, and returns them as `NAME=VALUE`.
 pub(super) fn suspend(age: Age, given: &mut TopicSettings) -> Result<Vec<String>, Failure> {
     let config = TopicConfig::new(&settings::understood(given), given)?;
-    let (deletes, compacts) = (config.cleanup_policy.delete, config.cleanup_policy.compact);
+    let deletes = config.cleanup_policy.delete;
+    let compacts = config.cleanup_policy.compact;
     let is_past = !matches!(age, Age::Newest(_));
     let has_expired = |kept: &u64| matches!(age, Age::Newest(Some(ms)) if ms > kept.cast_signed());
     let is_unsure = compacts && matches!(age, Age::PastWithOtherSettings);

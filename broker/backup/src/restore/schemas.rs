@@ -24,7 +24,8 @@ use super::{
     verdict::Internal,
 };
 
-/// So few that `try_join_all` polls them in a fixed order, which keeps a simulated run repeatable.
+/// The number of versions that are imported concurrently. It is so small that `try_join_all` polls
+/// them in a fixed order, which keeps a simulated run repeatable.
 const IMPORTS_IN_FLIGHT: usize = 30;
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const WHAT: &str = "the schemas";
@@ -39,7 +40,8 @@ pub(super) struct Backup {
 
 /// Reports what [`restore`] would find, and changes nothing.
 pub(super) async fn survey(restore: &Restore<'_>) -> Result<(), Failure> {
-    let (newest, ids) = (read(restore, AsOf::NEWEST).await?, SourceIds::load(restore).await?);
+    let newest = read(restore, AsOf::NEWEST).await?;
+    let ids = SourceIds::load(restore).await?;
     ids.reservation(newest.as_ref()).await?;
     drop(newest);
     if let Some(as_of) = earlier_state(restore) {
@@ -71,8 +73,9 @@ pub(crate) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
     Ok(restore.report.tolerate(WHAT, import(restore, &state, items).await)?.unwrap_or(0))
 }
 
-/// Imports the subjects of another cluster's topics. Their records can have any other id of the source too,
-/// so no registration gets one of those from now on, and a warning says if one is taken already.
+/// Imports the subjects of another cluster's topics. The topics' records can also use any other
+/// schema id of the source. So no registration gets one of the source's ids from now on, and a
+/// warning says if such an id is taken already.
 pub(super) async fn restore_of_topics(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
@@ -94,7 +97,7 @@ pub(super) async fn restore_of_topics(
         let earlier = read_with(restore, source).await?;
         let states = earlier.iter().map(|backup| &backup.state).chain([&state]);
         let imports: Vec<_> =
-            states.flat_map(|it| it.imports_of_topic(&source.name, name)).collect();
+            states.flat_map(|state| state.imports_of_topic(&source.name, name)).collect();
         let mut seen = BTreeSet::new();
         for (SchemaVersion { subject, version, id, .. }, addition) in imports {
             let schema_id = SchemaId::new(context_of(&subject), id);
@@ -138,7 +141,7 @@ pub(super) async fn restore_of_topics(
 async fn read_with(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<Option<Backup>, Failure> {
     // The deletion of an empty topic does not wait for the registry's upload.
     let has_registry =
-        |cut: &ConsistentCut| registry(restore).is_some_and(|it| cut.topic(it.id).is_some());
+        |cut: &ConsistentCut| registry(restore).is_some_and(|topic| cut.topic(topic.id).is_some());
     let closed = restore.closed(topic).await?.filter(has_registry);
     let at_deletion = || AsOf::basis(restore.basis_of(topic, closed.as_ref()));
     let as_of = restore.is_wanted_as_deleted(topic).then(at_deletion);
@@ -146,7 +149,8 @@ async fn read_with(restore: &Restore<'_>, topic: &CatalogTopic) -> Result<Option
     read(restore, as_of).await
 }
 
-/// Imports the schemas that topics of this cluster had then, and that have been deleted since.
+/// Imports the schemas that topics of this cluster had at the restored time, and that have been
+/// deleted since.
 pub(super) async fn restore_deleted(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
@@ -161,7 +165,8 @@ pub(super) async fn restore_deleted(
             let mut needed =
                 vec![RegistryCall::Schema { key: SchemaKey::Id(id), subject: context }];
             if source.name == *name && !is_deleted {
-                let (subject, version) = (subject.clone(), Some(version));
+                let subject = subject.clone();
+                let version = Some(version);
                 needed.push(RegistryCall::Version { subject, version, deleted: false });
             }
             let mut outcome = look_up(restore, &needed).await;
@@ -221,15 +226,16 @@ async fn import(
     for reservation in reservations {
         call(restore, reservation).await?;
     }
-    let (registry, mut count) = (&restore.broker.registry, 0);
+    let registry = &restore.broker.registry;
+    let mut count = 0;
     let item = |(subject, version): &(String, u32)| format!("version {version} {subject}");
     let mut imported = Items::load(restore, IMPORTED).await?;
     for mut stage in state.imports() {
         stage.retain(|it| items.is_due(&item(it)));
         for some in stage.chunks(IMPORTS_IN_FLIGHT) {
-            let importing = some
-                .iter()
-                .map(|it| registry.store(state.import_of(it), Instant::now() + CALL_TIMEOUT));
+            let importing = some.iter().map(|version| {
+                registry.store(state.import_of(version), Instant::now() + CALL_TIMEOUT)
+            });
             try_join_all(importing.collect::<Vec<_>>()).await?;
         }
         count += stage.len() as u64;
@@ -293,7 +299,8 @@ fn replay(
 ) -> Result<RegistryLoader, String> {
     for batch in object.batches(from, end) {
         for record in batch.records().map_err(|error| error.to_string())? {
-            let (offset, key) = (record.offset, record.key.unwrap_or_default().to_vec());
+            let offset = record.offset;
+            let key = record.key.unwrap_or_default().to_vec();
             let record = Record { key, value: record.value.map(|value| value.to_vec()) };
             if offset >= from && !record.is_opening() {
                 loader.replay(offset, &record).map_err(|error| error.to_string())?;

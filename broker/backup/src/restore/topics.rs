@@ -36,8 +36,8 @@ const PRODUCER_ID_JUMP: u64 = 1 << 32;
 pub(super) const PART: &str = "topics";
 const BEGUN: &str = "cluster";
 
-/// Only from now on do topics get receipts. One that was restored by itself, and then deleted, must not be
-/// missing from the first restore of the cluster.
+/// Begins the restore of a cluster. Topics get receipts only from now on, because a topic that was
+/// restored by itself, and then deleted, must not be missing from the first restore of the cluster.
 pub(super) async fn begin_cluster(restore: &Restore<'_>) -> Result<(), Failure> {
     let mut items = Items::load_for_time(restore, PART).await?;
     items.add(BEGUN.to_owned());
@@ -89,7 +89,8 @@ async fn for_all(
     topics: &[(TopicId, String)],
     creates: bool,
 ) -> Result<Vec<BackupTopic>, Failure> {
-    let (mut origins, image) = (Origins::load(restore).await?, restore.broker.image());
+    let mut origins = Origins::load(restore).await?;
+    let image = restore.broker.image();
     let mut new_ids = Vec::new();
     for (id, name) in topics {
         let existing = restored_as(&image, name, *id);
@@ -148,7 +149,8 @@ async fn one(
     shown.left_out = outlines.iter().map(|it| it.left_out).sum();
     shown.max_timestamp_ms = outlines.iter().map(|it| it.max_timestamp).max().filter(|ms| *ms >= 0);
     judge(restore, source, closed.as_ref(), &outlines)?;
-    // Records from before copying was turned off need the bucket.
+    // Copying stays off only for an empty topic, because records from before it was turned off need
+    // the bucket.
     given.extend(not_copied.filter(|_| shown.records == 0));
     if let Some(existing) = restored_as(image, name, source.id) {
         check_repetition(restore, name, existing, &outlines).await?;
@@ -166,8 +168,8 @@ async fn one(
         refuse_if_late(restore, name, began)?;
         let replicas = shown.replication_factors.1;
         topic_defaults::preserve(broker.image().topic_defaults(), source, replicas, &mut given);
-        let tiering = |it: &Outline| {
-            Tiering::restored(source.id, (it.offsets.start, it.offsets.end), is_imported)
+        let tiering = |outline: &Outline| {
+            Tiering::restored(source.id, (outline.offsets.start, outline.offsets.end), is_imported)
         };
         create(restore, id, &shown, given, outlines.iter().map(tiering).collect()).await?;
     }
@@ -206,9 +208,11 @@ fn judge(
         add(Lack::RestoredLater)?;
     }
     let is_compacted =
-        topic.settings.get("cleanup_policy").is_some_and(|it| it.contains("compact"));
+        topic.settings.get("cleanup_policy").is_some_and(|policy| policy.contains("compact"));
     if request.state == RestoredState::Unspecified
-        && outlines.iter().any(|it| it.passes_cut && (is_compacted || it.is_transactional))
+        && outlines
+            .iter()
+            .any(|outline| outline.passes_cut && (is_compacted || outline.is_transactional))
     {
         add(Lack::AheadOfCut)?;
     }
@@ -218,10 +222,11 @@ fn judge(
 /// Once a restored topic is backed up, its name no longer stands for the deleted one.
 fn name_taken(restore: &Restore<'_>, image: &Image, name: &str) -> Failure {
     let mut namesakes =
-        restore.catalog.topics.iter().filter(|it| it.name == name && !it.is_expired);
+        restore.catalog.topics.iter().filter(|topic| topic.name == name && !topic.is_expired);
     let origin = namesakes.find(|it| restored_as(image, name, it.id).is_some());
     let resume = origin.map(|it| format!(", or resume its restore by giving the id {}", it.id));
-    let (name, resume) = (quote(name), resume.unwrap_or_default());
+    let name = quote(name);
+    let resume = resume.unwrap_or_default();
     let message = format!("topic {name} already exists; restore under another name{resume}");
     Failure::new(ErrorCode::TopicExists, message)
 }
@@ -248,10 +253,11 @@ async fn check_repetition(
     outlines: &[Outline],
 ) -> Result<(), Failure> {
     let comparing = stream::iter(0..).zip(stream::iter(0..outlines.len())).map(|(partition, at)| async move {
-        let (id, wanted) = (TopicPartition { topic_id, partition }, &outlines[at].offsets);
+        let id = TopicPartition { topic_id, partition };
+        let wanted = &outlines[at].offsets;
         let _turn = restore.in_flight.acquire().await;
         let end = restore.broker.image().tiering(id).origin.map_or(0, |(_, end)| end);
-        let start = partition::restored(restore, id).await?.restored.map(|it| it.start);
+        let start = partition::restored(restore, id).await?.restored.map(|offsets| offsets.start);
         if end == wanted.end && start.is_none_or(|start| start == wanted.start) {
             return Ok(());
         }

@@ -1,7 +1,8 @@
 //! Decides what a restore lacks, and says so. It does no I/O.
 //!
-//! Invariant: a restore is called complete only if a manifest or a cut shows that the backup had each partition's
-//! records until about the wanted time. Whatever they do not show is a [`Shortfall`], never a mere warning.
+//! Invariant: a restore is called complete only if a manifest or a cut shows that the backup had
+//! each partition's records until about the wanted time. Anything that manifests and cuts do not
+//! show is a [`Shortfall`], never a mere warning.
 
 use std::{fmt, ops::Range, time::Duration};
 
@@ -33,13 +34,14 @@ pub(super) enum Shortfall {
         state: Internal,
         lack: Lack,
     },
-    /// The group has passed its saved offset without being given it.
+    /// The group is already beyond its saved offset in this cluster, so it may have skipped
+    /// records.
     Overtaken {
         group: String,
         partition: String,
         offset: Offset,
     },
-    /// This cluster cannot take something.
+    /// This cluster has refused something that the backup has.
     Refused {
         consequence: String,
         why: String,
@@ -62,9 +64,11 @@ pub(super) enum Lack {
     RestoredLater,
     /// Only the producers' timestamps date the records around the end.
     Undated,
-    /// The records of this long before the wanted time, or of any time, were not copied.
+    /// The records from this long before the wanted time were not copied. `None`: the duration is
+    /// unknown.
     Uncopied(Option<Duration>),
-    /// They were copied, but cannot be told from later ones.
+    /// The records from this long before the wanted time were copied, but cannot be told from later
+    /// ones.
     LeftOut(Option<Duration>),
     /// The CLI of 0.5.0 has not chosen between the cut and the newest records.
     AheadOfCut,
@@ -77,7 +81,7 @@ pub(super) enum Lack {
 /// What is missing from a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Loss {
-    /// It ends here, or is empty.
+    /// A manifest is missing or corrupt, so the partition ends at this offset, or is empty.
     Manifest(Option<Offset>, BucketError),
     History,
     Transactions(BucketError),
@@ -121,14 +125,16 @@ pub(super) fn of_cluster(plan: &Plan) -> Vec<Shortfall> {
     let mut all = Vec::from_iter(expired.map(Shortfall::ExpiredTopics));
     if !plan.choice.is_consistent {
         all.extend(plan.lacks_cut_at_time().then_some(Shortfall::NoCutAtTime));
-        // One that came and went may have existed at an earlier time.
+        // A topic that was created and deleted between two catalogs may have existed at the wanted
+        // time.
         let lacking = plan
             .backup
             .uncataloged
             .iter()
-            .filter(|it| it.is_missing || plan.choice.at_ms.is_some());
-        let unnamed = lacking
-            .filter(|it| plan.backup.catalog.topics.iter().all(|named| named.id != it.topic.id));
+            .filter(|uncataloged| uncataloged.is_missing || plan.choice.at_ms.is_some());
+        let unnamed = lacking.filter(|uncataloged| {
+            plan.backup.catalog.topics.iter().all(|named| named.id != uncataloged.topic.id)
+        });
         all.extend(unnamed.map(|it| Shortfall::UncatalogedTopic(it.topic.id)));
     }
     all
@@ -144,7 +150,8 @@ pub(super) struct Extent {
 }
 
 impl Extent {
-    /// Its reach, with what the cuts show. `base` is the one at which it begins, and `later` those after that.
+    /// Until when the partition has every committed record, taking the cuts into account. `base` is
+    /// the cut at which the restored state begins, and `later` is a later cut.
     pub(super) fn reach(
         self,
         plan: &Plan,
@@ -205,7 +212,8 @@ pub(super) fn of_deleted(
     ends: &[Offset],
 ) -> Option<Lack> {
     let is_whole = closed.and_then(|cut| cut.topic(topic.id)).is_some_and(|positions| {
-        positions.len() == ends.len() && positions.iter().zip(ends).all(|(it, end)| it.end <= *end)
+        positions.len() == ends.len()
+            && positions.iter().zip(ends).all(|(position, end)| position.end <= *end)
     });
     (!is_whole).then_some(Lack::NotClosed)
 }

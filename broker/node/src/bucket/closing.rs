@@ -63,8 +63,10 @@ pub async fn close(
     deadline: Instant,
     accepts_problem: bool,
 ) -> Result<Result<Uploaded, String>, Failure> {
-    let (index, mut attempts) = (node.image().metadata_index(), 0);
-    let (mut unblocked_at, mut first_ends) = (Instant::now(), BTreeMap::new());
+    let index = node.image().metadata_index();
+    let mut attempts = 0;
+    let mut unblocked_at = Instant::now();
+    let mut first_ends = BTreeMap::new();
     loop {
         let image = node.image();
         let Some(topic) = image.topic_by_id(id) else {
@@ -176,8 +178,9 @@ impl Reported {
     }
 }
 
-/// `index`: of metadata that has the topic. `first_ends`: where the logs of groups and schemas ended when they were first
-/// reported. They keep growing.
+/// Asks once whether the topic is uploaded. `index` is that of metadata which has the topic.
+/// `first_ends` keeps where the logs of groups and schemas ended when they were first reported,
+/// because those logs keep growing.
 async fn attempt(
     node: &Node,
     image: &Image,
@@ -226,7 +229,8 @@ fn require_writable(handle: &BucketHandle) -> Result<(), &'static str> {
 }
 
 impl Uploaded {
-    /// Stores its cut. Call it at once when the topic has been deleted with these leaderships.
+    /// Stores the topic's cut. Call it as soon as the topic has been deleted with these
+    /// leaderships.
     pub async fn record(self, node: &Node) -> Result<(), String> {
         if Instant::now() >= self.opens_at {
             return Err(
@@ -265,15 +269,18 @@ pub async fn take_part(
         node.shards[shard].ask(|reply| Command::Barrier { reply }).await?;
     }
     if views.iter().any(|view| view.reader.log_end_offset() > 0) {
-        // The bucket may seem to have them, after an upload to another store. One that does not respond fails the upload.
+        // After an upload to another store, the bucket may only seem to have the records. The error
+        // is ignored, because a store that does not respond fails the upload anyway.
         drop(handle.suspend_if_replaced(&node.cluster_id).await);
         require_writable(handle).map_err(|why| Failure::new(ErrorCode::NotReady, why))?;
     }
-    let (mut response, mut positions) = (ConsistentCutResponse::default(), Vec::new());
+    let mut response = ConsistentCutResponse::default();
+    let mut positions = Vec::new();
     let mut delay = Ok(());
     for view in views.into_iter().chain(companions(&image).flat_map(led)) {
         let Ok(epoch) = view.leader_epoch(None) else { continue };
-        let (copied, end) = (begin_upload(node, handle, &view), view.reader.log_end_offset());
+        let copied = begin_upload(node, handle, &view);
+        let end = view.reader.log_end_offset();
         if view.id.topic_id == topic_id {
             response.digest += u64::from(epoch) + 1;
             delay =
@@ -291,11 +298,14 @@ pub async fn take_part(
 /// Makes the upload of the whole log due. Returns what the bucket has of it.
 fn begin_upload(node: &Node, handle: &BucketHandle, view: &Arc<PartitionView>) -> CutPosition {
     handle.observe(view, &node.clock);
-    let (start, end) = (view.log_start_offset(), view.reader.log_end_offset());
+    let start = view.log_start_offset();
+    let end = view.reader.log_end_offset();
     let mut copied = CutPosition::default();
-    view.remote.lead(None, |it| {
-        it.awaited_end = end;
-        if let Some(Source { manifest, .. }) = it.source.as_ref().filter(|_| it.is_protected()) {
+    view.remote.lead(None, |leadership| {
+        leadership.awaited_end = end;
+        if let Some(Source { manifest, .. }) =
+            leadership.source.as_ref().filter(|_| leadership.is_protected())
+        {
             copied.start = start.clamp(manifest.start, manifest.end);
             (copied.end, copied.manifest) = (manifest.end, manifest.number);
         }

@@ -18,7 +18,7 @@ const CLAIM_GRACES: u32 = 3;
 /// The backup of the partitions that a node leads, and of the catalog.
 #[derive(Debug, Default)]
 pub struct BackupReport {
-    /// It has no `problems`, because those depend on who asks.
+    /// The summary, without `problems`, because those depend on the caller's rights.
     pub summary: DescribeBucketResponse,
     pub problems: Vec<BackupProblem>,
 }

@@ -28,7 +28,7 @@ enum Page {
 pub(super) fn is_listing(request: &HttpRequest) -> bool {
     let mut parameters = request.uri().query().unwrap_or_default().split('&');
     request.method() == Method::GET
-        && parameters.any(|it| ["list-type=2", "comp=list"].contains(&it))
+        && parameters.any(|parameter| ["list-type=2", "comp=list"].contains(&parameter))
 }
 
 /// Passes on the response to a listing, unless it only pretends to have succeeded. The request is then retried.

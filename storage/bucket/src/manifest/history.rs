@@ -8,16 +8,20 @@ use tidemark_protocol::{Offset, TimestampMs};
 use super::{Entry, Manifest, is_default};
 use crate::{Bucket, BucketError, layout};
 
-/// Most earlier log starts, and most superseded manifests.
+/// The maximum number of earlier log starts in a manifest, and also of superseded manifests.
 pub(super) const HISTORY_MAX: usize = 256;
-/// The newest log starts are never thinned out, because a restore may have to undo exactly those.
+/// This many of the newest log starts are never merged, because a restore may have to undo exactly
+/// those.
 const EXACT_STARTS: usize = 64;
 
-/// A time on two clocks. History expires by the store's, and is restored by the leader's.
+/// The time of an event, by the object store's clock and by the partition leader's wall clock.
+///
+/// A restore compares the wanted time with the leader's clock. History expires only when it is old
+/// enough by both clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Moment {
     pub store_ms: TimestampMs,
-    /// 0 if it is unknown.
+    /// The time by the leader's wall clock, or 0 if that is unknown.
     pub wall_ms: TimestampMs,
 }
 
@@ -27,39 +31,43 @@ impl Moment {
     }
 }
 
-/// A log start that held until a time.
+/// An earlier log start, with the time at which it was replaced: `until_ms` by the store's clock,
+/// and `wall_ms` by the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PastStart {
     pub(crate) start: Offset,
     pub(crate) until_ms: TimestampMs,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) wall_ms: TimestampMs,
-    /// Whether a trim may have ended it, and not retention.
+    /// Whether a trim, rather than retention, may have replaced this log start.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) is_trim: bool,
 }
 
-/// An earlier manifest that is kept, because the next one replaced its records.
+/// An earlier manifest that is kept, because the next manifest replaced its records: at `at_ms` by
+/// the store's clock, and at `wall_ms` by the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Superseded {
     pub(crate) number: u64,
     pub(crate) at_ms: TimestampMs,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) wall_ms: TimestampMs,
-    /// Its [`Manifest::complete_ms`] when it was replaced.
+    /// The [`Manifest::complete_ms`] of the superseded manifest when it was replaced.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) complete_ms: TimestampMs,
 }
 
 impl Manifest {
-    /// Joins the two shortest neighbouring periods in favour of the lower start: a restore gets more,
-    /// never less. The first period never grows, so that it expires.
+    /// Keeps the earlier log starts within [`HISTORY_MAX`] by merging the two shortest neighbouring
+    /// periods. The merged period keeps the lower start, so a restore gets more records, never
+    /// fewer. The first period is never extended, so that it can expire.
     fn thin_out_starts(&mut self) {
         let gap = |at: &usize| self.starts[*at].until_ms.abs_diff(self.starts[at - 2].until_ms);
         if self.starts.len() > HISTORY_MAX
             && let Some(at) = (2..self.starts.len() - EXACT_STARTS).min_by_key(gap)
         {
-            let (later, earlier) = (self.starts.remove(at), &mut self.starts[at - 1]);
+            let later = self.starts.remove(at);
+            let earlier = &mut self.starts[at - 1];
             let is_trim = earlier.is_trim || later.is_trim;
             *earlier = PastStart { start: earlier.start, is_trim, ..later };
         }
@@ -94,7 +102,8 @@ impl Manifest {
         (self.verifying, self.damaged) = (None, BTreeSet::new());
     }
 
-    /// Keeps the committed manifest for restores, before records of it are replaced.
+    /// Adds the committed manifest to the history. Call it before any of its records are replaced,
+    /// so that a restore can still read them.
     pub fn supersede(&mut self, Moment { store_ms: at_ms, wall_ms }: Moment) {
         let is_kept = self.superseded.last().is_some_and(|last| last.number == self.number);
         if !self.entries.is_empty() && !is_kept {
@@ -102,17 +111,18 @@ impl Manifest {
                 let oldest = self.superseded.remove(0);
                 self.forget(oldest);
             }
-            let (number, complete_ms) = (self.number, self.complete_ms);
+            let number = self.number;
+            let complete_ms = self.complete_ms;
             self.superseded.push(Superseded { number, at_ms, wall_ms, complete_ms });
         }
     }
 
-    /// The lowest start that it has had, and not forgotten.
+    /// The lowest log start in the manifest's history, or the current start if there is no history.
     pub(crate) fn oldest_start(&self) -> Offset {
         self.starts.first().map_or(self.start, |past| past.start)
     }
 
-    /// The first offset of its objects.
+    /// The first offset in the manifest's objects, which may be below the log start.
     pub(crate) fn first_offset(&self) -> Offset {
         self.spans().next().map_or(self.end, |first| first.base)
     }
@@ -122,14 +132,15 @@ impl Manifest {
         self.spans().map(|span| span.copied_ms).min()
     }
 
-    /// Begins a backup whose earlier records were deleted by `deleted_ms`, before they were copied. A
-    /// restore to an earlier time reports that.
+    /// Begins a backup at `offset`. The earlier records were deleted by `deleted_ms`, before they
+    /// were copied, so a restore to an earlier time reports a shortfall.
     pub fn begin_at(&mut self, offset: Offset, deleted_ms: TimestampMs, now: Moment) {
         self.start_over(offset, now);
         self.forget_before(deleted_ms, now.store_ms);
     }
 
-    /// Forgets what was deleted or replaced by `before` on both clocks, so that a sweep deletes its objects.
+    /// Forgets the log starts and superseded manifests that are not later than `before` on both
+    /// clocks, so that a sweep deletes their objects.
     pub async fn expire_history(
         &mut self,
         bucket: &Bucket,
@@ -165,7 +176,8 @@ impl Manifest {
         Ok(())
     }
 
-    /// Forgets the superseded manifests that are missing or corrupt, or have such a page. Returns why.
+    /// Forgets the superseded manifests that are missing or corrupt, or have a missing or corrupt
+    /// page. Returns the errors that showed the damage.
     pub async fn forget_damaged_history(
         &mut self,
         bucket: &Bucket,

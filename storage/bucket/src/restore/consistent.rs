@@ -7,7 +7,8 @@ use super::{Plan, transactions::Open};
 use crate::{Bucket, BucketError, Moment, consistent::ConsistentCut, layout};
 
 impl Plan {
-    /// Call it while the state is the newest manifest.
+    /// Rewinds the plan to the partition's position in a cut. Call it while the plan's state is
+    /// still the newest manifest.
     pub(super) async fn rewind(
         &mut self,
         bucket: &Bucket,
@@ -23,7 +24,7 @@ impl Plan {
             self.state.start_over(end, Moment::default());
             return Ok(());
         }
-        // 0.5.0 drops the number, and keeps only the time.
+        // Release 0.5.0 drops `forgotten`, and keeps only `history_ms`.
         let is_forgotten = manifest <= self.state.forgotten || cut.at_ms < self.state.history_ms;
         self.history_ms = is_forgotten.then_some(self.state.history_ms);
         // Manifests only add records to the one before, except for those that supersede it.
@@ -45,7 +46,8 @@ impl Plan {
         }
         state.start = first.max(start);
         state.truncate(bucket, end).await?;
-        // The bucket has the outcomes that the undecided ones got later, which do not count.
+        // The bucket has the outcomes that the undecided transactions got after the cut, but those
+        // do not count.
         let open = position.open.iter().map(|&(producer, first_offset)| Open {
             producer,
             first_offset,

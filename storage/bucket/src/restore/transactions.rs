@@ -14,7 +14,8 @@ use tidemark_protocol::{
 use super::Plan;
 use crate::{Bucket, BucketError, Entry, Mark, ObjectBuilder, consistent::ConsistentCut};
 
-/// Without a consistent cut to begin at, open transactions are looked for among the records of this time.
+/// Without a consistent cut to begin at, open transactions are looked for among the records that
+/// were committed within this time before the restored end.
 const SEARCHED_MS: i64 = 60 * 60 * 1_000;
 
 /// A transaction without a marker before the end.
@@ -44,18 +45,23 @@ impl Plan {
         dir: &str,
         earlier: Option<(&ConsistentCut, TopicPartition)>,
     ) -> Result<(), BucketError> {
-        let (state, known) = (&self.state, earlier.and_then(|(cut, id)| cut.position(id)));
+        let state = &self.state;
+        let known = earlier.and_then(|(cut, id)| cut.position(id));
         let Some(last) = state.entries.last() else { return Ok(()) };
         let at_ms = committed_ms(last);
-        let is_prefix = |it: &&CutPosition| {
-            it.end <= state.end && (self.replaced_number + 1..=state.number).contains(&it.manifest)
+        let is_prefix = |position: &&CutPosition| {
+            position.end <= state.end
+                && (self.replaced_number + 1..=state.number).contains(&position.manifest)
         };
         // Below the log start, a transaction may have lost all its records.
         let is_retained =
-            |it: &&CutPosition| it.open.iter().all(|(_, first)| *first >= state.start);
+            |position: &&CutPosition| position.open.iter().all(|(_, first)| *first >= state.start);
         let known = known.filter(is_prefix).filter(is_retained);
-        let mut open: BTreeMap<_, _> =
-            known.iter().flat_map(|it| &it.open).map(|it| (it.0.producer_id, *it)).collect();
+        let mut open: BTreeMap<_, _> = known
+            .iter()
+            .flat_map(|position| &position.open)
+            .map(|open| (open.0.producer_id, *open))
+            .collect();
         let recent = state.spans().find(|it| committed_ms(it) >= at_ms.saturating_sub(SEARCHED_MS));
         let mut from = known.map_or(recent.unwrap_or(last).base, |it| it.end).max(state.start);
         // Releases that took no cuts did not note which objects have transactions.
@@ -66,7 +72,8 @@ impl Plan {
                 let batches =
                     bucket.object(dir, entry).await?.batches(from.max(entry.base), entry.end);
                 for header in batches.map(|it| it.header).filter(BatchHeader::is_transactional) {
-                    let (producer_id, epoch) = (header.producer_id, header.producer_epoch);
+                    let producer_id = header.producer_id;
+                    let epoch = header.producer_epoch;
                     if header.is_control() {
                         open.remove(&producer_id);
                     } else {
@@ -81,9 +88,9 @@ impl Plan {
         for (producer, seen) in open.into_values() {
             self.read_pages_from(bucket, seen).await?;
             let mut aborted = self.state.entries.iter().flat_map(|entry| &entry.aborted);
-            let aborted = aborted.find(|it| {
-                it.producer_id == producer.producer_id
-                    && (it.first_offset..it.last_offset).contains(&seen)
+            let aborted = aborted.find(|transaction| {
+                transaction.producer_id == producer.producer_id
+                    && (transaction.first_offset..transaction.last_offset).contains(&seen)
             });
             let first_offset = aborted.map_or(seen, |it| it.first_offset);
             decided.push(Open { producer, first_offset, is_commit: aborted.is_none() });
