@@ -110,7 +110,7 @@ pub(super) enum Message {
 /// Sends messages to the controller of this node. Cheap to clone.
 #[derive(Clone)]
 pub struct ControllerHandle {
-    /// In boxes, since the channel takes the memory for all its places at once.
+    /// The messages are boxed, because the channel allocates the memory for all its slots at once.
     inbox: SyncSender<Box<Message>>,
     images: watch::Receiver<Arc<Image>>,
     leader: watch::Receiver<Option<NodeId>>,

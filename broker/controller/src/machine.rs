@@ -65,7 +65,7 @@ pub struct ControllerMachine<Q> {
     active: Option<Active>,
     /// Controllers whose connection closed and that have sent nothing since.
     lost_peers: BTreeSet<NodeId>,
-    /// The one of them that led the quorum when its connection closed, until it has a successor.
+    /// The lost peer that led the quorum when its connection closed, until it has a successor.
     lost_leader: Option<NodeId>,
     /// Why this controller has stopped deciding. Final until a restart.
     failure: Option<Failure>,
@@ -78,7 +78,7 @@ pub struct ControllerMachine<Q> {
 
 /// State that only the active controller has.
 struct Active {
-    /// With all decisions, committed or not.
+    /// The metadata with all decisions, committed or not.
     image: Image,
     pending: Pending,
     sessions: Sessions,
@@ -388,7 +388,9 @@ impl<Q: Quorum> ControllerMachine<Q> {
         self.track_peers(now_ms, &event);
         let mut actions = std::mem::take(&mut self.actions);
         self.quorum.step(now_ms, event, &mut actions);
-        let (entries, answers, last_image) = (Vec::new(), Vec::new(), Arc::clone(&self.committed));
+        let entries = Vec::new();
+        let answers = Vec::new();
+        let last_image = Arc::clone(&self.committed);
         let mut unpublished = Unpublished { entries, answers, last_image };
         for action in actions.drain(..) {
             match action {
@@ -402,7 +404,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
                     self.publish(&mut unpublished, effects);
                     self.committed = Arc::new(image);
                     unpublished.last_image = Arc::clone(&self.committed);
-                    let (image, entries) = (Arc::clone(&self.committed), Vec::new());
+                    let image = Arc::clone(&self.committed);
+                    let entries = Vec::new();
                     effects.push(ControllerEffect::Published { image, entries });
                 }
                 QuorumAction::Role { term, leader, is_leader } => {
@@ -431,8 +434,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
     }
 
-    /// The broker of the former leader sent its heartbeats within its own process. So the connection of the quorum stands for
-    /// that of its heartbeats, and the successor need not wait: a majority has lost that node, or it had elected no other.
+    /// The former leader's broker sent its heartbeats in-process, so the quorum's connection stands for them. The
+    /// successor need not wait: a majority has lost that node, or that majority would not have elected another.
     fn fence_lost_leader(&mut self, now_ms: u64) {
         if let Some(active) = &mut self.active
             && let Some(node) = self.lost_leader.take()
@@ -501,7 +504,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
             unpublished.answers.extend(settled.into_iter().map(|waiting| self.answer(waiting)));
         } else if self.leads && id.term == self.term {
             self.become_active(now_ms, id);
-            let (term, leader) = (self.term, self.leader);
+            let term = self.term;
+            let leader = self.leader;
             unpublished.answers.push(ControllerEffect::Role { term, leader, is_active: true });
         }
     }

@@ -25,10 +25,10 @@ impl Image {
     pub fn raise_minimum(&self, topic: &Topic) -> Vec<Record> {
         let Some(minimum) = derived_minimum(topic) else { return Vec::new() };
         let mut partitions = topic.partitions.iter();
-        let has_outgrown = partitions.all(|it| {
-            min_insync_replicas_for(it.replicas.len()) > minimum
-                && it.isr.len() == it.replicas.len()
-                && !it.is_reassigning()
+        let has_outgrown = partitions.all(|partition| {
+            min_insync_replicas_for(partition.replicas.len()) > minimum
+                && partition.isr.len() == partition.replicas.len()
+                && !partition.is_reassigning()
         });
         match has_outgrown.then(|| replica_counts(topic).min()).flatten() {
             Some(replicas) => self.derive_minimum(topic, replicas),
@@ -41,7 +41,7 @@ impl Image {
     pub fn lowerable_by(&self, command: &Command) -> BTreeSet<TopicId> {
         let Command::Reassign(reassign) = command else { return BTreeSet::new() };
         let mut ids: BTreeSet<_> =
-            reassign.changes.iter().map(|it| it.partition.topic_id).collect();
+            reassign.changes.iter().map(|change| change.partition.topic_id).collect();
         ids.retain(|id| self.lower_minimum(*id).is_empty());
         ids
     }

@@ -37,7 +37,8 @@ const TERM: &str = "feature level term";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RaiseLevel {
     pub(crate) level: FeatureLevel,
-    /// A controller of 0.5.0 completes "feature level 5 is required for ..." with it.
+    /// The purpose of the raise. A controller of 0.5.0 puts it into the message "feature level 5 is
+    /// required for ...".
     purpose: String,
 }
 
@@ -127,9 +128,9 @@ impl UpgradeSchedule {
         let countdown = self.countdown();
         let rows = [
             (PINNED, (self == Self::Pinned).then_some(1)),
-            (LEVEL, countdown.map(|it| it.level.number().into())),
-            (REMAINING_MS, countdown.map(|it| it.remaining_ms)),
-            (TERM, countdown.map(|it| it.term)),
+            (LEVEL, countdown.map(|countdown| countdown.level.number().into())),
+            (REMAINING_MS, countdown.map(|countdown| countdown.remaining_ms)),
+            (TERM, countdown.map(|countdown| countdown.term)),
         ];
         let rows = rows.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
         Record::MirrorChanged(MirrorRecord::Users(OWNER.to_owned(), rows))

@@ -14,7 +14,7 @@ pub struct Topic {
     pub id: TopicId,
     pub name: String,
     pub partitions: u32,
-    /// For each partition the racks that hold a replica. Empty when the cluster has no racks.
+    /// For each partition, the racks that hold a replica. Empty when the cluster has no racks.
     pub racks: Vec<BTreeSet<String>>,
 }
 
@@ -30,11 +30,11 @@ impl Topic {
     }
 }
 
-/// All topics of the cluster, and what else a coordinator has to know of its metadata.
+/// All topics of the cluster, and the other metadata that a group coordinator needs.
 ///
 /// A coordinator treats a missing topic as a deleted one. This is sound for three reasons: the
 /// broker's metadata only moves forward, it is at least as new as the decision that made this
-/// broker the coordinator, and offsets are only committed for topics that are in it.
+/// broker the coordinator, and offsets are only committed for topics that are in that metadata.
 #[derive(Clone, Debug, Default)]
 pub struct Topics {
     by_id: SharedMap<TopicId, Arc<Topic>>,
@@ -42,26 +42,28 @@ pub struct Topics {
     readers: Option<Arc<dyn Readers>>,
 }
 
-/// Whose subscription it is.
+/// The member whose subscription is checked against the ACLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reader<'a> {
-    /// As whom the member is logged in, in words of the broker. `None`: it is not.
+    /// The member's authenticated user, as the broker names it. `None`: the member has not
+    /// authenticated.
     pub user: Option<&'a str>,
     pub host: &'a str,
 }
 
-/// The cluster's rules, as far as a coordinator has to know them. The broker has them.
+/// The cluster's ACLs, as far as a coordinator needs them. The broker implements this trait.
 pub trait Readers: Debug + Send + Sync {
     fn may_read(&self, reader: Reader<'_>, topic: &str) -> bool;
-    /// Differs between rules that may answer differently, for as long as both exist.
+    /// Identifies this set of ACLs. Two sets that may answer differently have different versions,
+    /// for as long as both exist.
     fn version(&self) -> usize;
 
-    /// Lets [`Self::changed_since`] of later rules see these.
+    /// Lets [`Self::changed_since`] of a later set of ACLs downcast this one.
     fn as_any(&self) -> Option<&dyn Any> {
         None
     }
 
-    /// For whom these rules may answer differently than earlier ones.
+    /// The users for whom these ACLs may answer differently than the earlier ones.
     fn changed_since(&self, _before: &dyn Readers) -> ChangedReaders {
         ChangedReaders::All
     }
@@ -71,7 +73,7 @@ pub trait Readers: Debug + Send + Sync {
 #[derive(Debug)]
 pub enum ChangedReaders {
     All,
-    /// As [`Reader::user`] names them.
+    /// Only these users, named as in [`Reader::user`].
     Only(BTreeSet<Option<String>>),
 }
 
@@ -93,7 +95,7 @@ impl PartialEq for Topics {
 impl Eq for Topics {}
 
 impl Topics {
-    /// Without them, each member may read each topic.
+    /// Sets the ACLs. Without ACLs, every member may read every topic.
     #[must_use]
     pub fn with_readers(self, readers: Option<Arc<dyn Readers>>) -> Self {
         Self { readers, ..self }
@@ -116,12 +118,13 @@ impl Topics {
         self.get(partition.topic_id).is_some_and(|topic| partition.partition < topic.partitions)
     }
 
-    /// In the order of their names.
+    /// The topics, in the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = &Topic> {
         self.by_name.iter().filter_map(|(_, id)| self.get(*id))
     }
 
-    /// Adds or replaces a topic. A changed clone shares the others.
+    /// Adds or replaces a topic. A clone that is changed still shares the other topics with the
+    /// original.
     pub fn insert(&mut self, topic: Topic) {
         if self.get(topic.id) != Some(&topic) {
             self.remove(topic.id);
@@ -144,14 +147,15 @@ impl Topics {
 pub(crate) struct Changes {
     /// The topics that were created or deleted, or have more partitions.
     pub(crate) ids: BTreeSet<TopicId>,
-    /// The names by which a member can subscribe to these.
+    /// The names by which a member can subscribe to the topics in `ids`.
     pub(crate) names: BTreeSet<String>,
     pub(crate) has_deletions: bool,
     pub(crate) readers: ChangedReaders,
 }
 
 impl Topics {
-    /// It takes no longer than there are changes, if these topics were made from `before`.
+    /// The changes since `before`. If these topics were derived from `before`, the time is
+    /// proportional to the number of changes.
     pub(crate) fn changes_since(&self, before: &Self) -> Changes {
         let readers = match (&self.readers, &before.readers) {
             _ if self.readers_version() == before.readers_version() => {
@@ -164,8 +168,9 @@ impl Topics {
         let mut changes = Changes { ids, names, has_deletions: false, readers };
         for (one, other) in [(self, before), (before, self)] {
             for (id, topic) in one.by_id.unshared(&other.by_id) {
-                let is_same =
-                    |it: &Topic| it.partitions == topic.partitions && it.name == topic.name;
+                let is_same = |known: &Topic| {
+                    known.partitions == topic.partitions && known.name == topic.name
+                };
                 if !other.get(*id).is_some_and(is_same) {
                     changes.ids.insert(*id);
                     changes.names.insert(topic.name.clone());

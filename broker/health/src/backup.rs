@@ -114,7 +114,7 @@ pub(crate) fn advice(evidence: &Evidence<'_>, facts: &[(NodeId, &NodeFacts)]) ->
     notes
 }
 
-/// A time in the largest unit of which it has two, rounded up.
+/// Formats a duration in the largest unit of which it has at least two, rounded up.
 fn span(ms: u64) -> String {
     let seconds = ms.div_ceil(1000);
     let mut units = [(86_400, "days"), (3600, "h"), (60, "min")].into_iter();

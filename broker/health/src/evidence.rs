@@ -32,7 +32,7 @@ pub struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
-    /// The nodes without whose reports the verdict is unknown.
+    /// The *witnesses*: the nodes that must have reported, or else the verdict is unknown.
     pub(crate) fn witnesses(&self) -> BTreeSet<NodeId> {
         let mut witnesses = self.members.serving();
         witnesses.insert(self.judge);
@@ -138,11 +138,11 @@ pub struct ElectionObstacle {
 /// What the caller may be told.
 #[derive(Clone, Copy)]
 pub struct Rights<'a> {
-    /// Whether it may describe the topic with this name.
+    /// Whether the caller may describe the topic with this name.
     pub may_describe: &'a dyn Fn(&str) -> bool,
-    /// Whether it may describe every topic, and so read text that could name any of them.
+    /// Whether the caller may describe every topic, and so read text that could name any of them.
     pub sees_all_topics: bool,
-    /// Whether it may read the nodes' settings.
+    /// Whether the caller may read the nodes' settings.
     pub may_read_settings: bool,
 }
 

@@ -5,7 +5,7 @@
 //!
 //! - The verdict is good only if the judge, every unfenced broker and the active controller have
 //!   reported in time.
-//! - The verdict is never better than what one of them has found about itself.
+//! - The verdict is never better than what one of those nodes has found about itself.
 //! - Missing evidence makes the verdict unknown. Only a known problem makes it bad.
 //! - The caller's [`Rights`] change the words of a finding, and never its verdict.
 

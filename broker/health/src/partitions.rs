@@ -28,7 +28,7 @@ impl fmt::Display for Located<'_> {
     }
 }
 
-/// The worst that is wrong with a partition.
+/// The most serious problem of a partition.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trouble {
     Leaderless,

@@ -46,8 +46,8 @@ const HEARTBEATS_PER_ELECTION: u32 = 5;
 /// Number of election timeouts that `Keepalive` covers for a controller that is blocked on its
 /// disk.
 const SPOKEN_FOR_ELECTIONS: u32 = 5;
-/// For so many partitions it covers as much again: applying an entry that changes them all, or
-/// writing a snapshot, keeps the thread busy too.
+/// `Keepalive` covers that time once more for every this many partitions: applying an entry that
+/// changes all partitions, or writing a snapshot, keeps the thread busy too.
 const PARTITIONS_PER_EXTENSION: u32 = 25_000;
 /// Messages handled before their results are flushed.
 const MESSAGES_PER_FLUSH_MAX: usize = 1_024;
@@ -108,7 +108,7 @@ impl RunnerConfig {
             supported: supported_level(sandbox),
             initial: self.initial_level,
             upgrade_delay_ms: sandbox
-                .map_or(millis(UPGRADE_DELAY), |it| it.limits().upgrade_delay_ms),
+                .map_or(millis(UPGRADE_DELAY), |sandbox| sandbox.limits().upgrade_delay_ms),
         };
         ControllerMachine::new(quorum, image, config)
             .with_levels(levels)
@@ -176,7 +176,8 @@ impl Runner {
         disk_watch: DiskWatch,
         Outlets { images, leader, peers }: Outlets,
     ) -> Result<(Self, ControllerHandle), QuorumError> {
-        let (disk, dir) = (data_dir.disk().clone(), data_dir.metadata_dir());
+        let disk = data_dir.disk().clone();
+        let dir = data_dir.metadata_dir();
         let (quorum, image) =
             voter::open(&disk, &dir, config.me, &config.quorum(), config.has_peers)?;
         let voter = watch::Sender::new(quorum.status().me);
@@ -302,7 +303,8 @@ impl Runner {
     /// Continues as a new voter without metadata.
     fn replace_voter(&mut self) -> Result<(), QuorumError> {
         self.pulse.forget();
-        let (me, config) = (*self.voter.borrow(), self.config.quorum());
+        let me = *self.voter.borrow();
+        let config = self.config.quorum();
         let cause =
             "it lacks entries that it had acknowledged, as on an older copy of its directory";
         // The simulator's seed is the same for all attempts of a process.
@@ -354,7 +356,8 @@ impl Runner {
             }
             Message::Followed { from_index, previous_term, reply } => {
                 // The caller may have given up; the same holds below.
-                let (quorum, bytes_max) = (self.machine.quorum(), self.config.followed_bytes_max());
+                let quorum = self.machine.quorum();
+                let bytes_max = self.config.followed_bytes_max();
                 let update = MetadataUpdate::since(quorum, from_index, previous_term, bytes_max);
                 drop(reply.send(update));
             }
@@ -514,10 +517,13 @@ impl Runner {
 
     /// Repeats messages for the thread while it is blocked on its disk. Runs until `shutdown`.
     pub fn pulse(&self, shutdown: Shutdown) -> impl Future<Output = ()> + use<> {
-        let (pulse, peers, config, clock) =
-            (self.pulse.clone(), self.peers.clone(), self.config.clone(), self.clock.clone());
+        let pulse = self.pulse.clone();
+        let peers = self.peers.clone();
+        let config = self.config.clone();
+        let clock = self.clock.clone();
         let interval = config.election_timeout / HEARTBEATS_PER_ELECTION;
-        let (images, voter) = (self.images.subscribe(), self.voter.subscribe());
+        let images = self.images.subscribe();
+        let voter = self.voter.subscribe();
         async move {
             let beating = async {
                 loop {

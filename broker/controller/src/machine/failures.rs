@@ -51,9 +51,9 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
         let image = &self.require_active()?.image;
         let (mut records, answer) = register_broker::decide(image, command)?;
-        // In the same entry, so that no failover can keep the registration and the countdown.
+        // The countdown ends in the entry of the registration, so that no failover can keep both.
         if !records.is_empty()
-            && image.upgrade_schedule().countdown().is_some_and(|it| level < it.level)
+            && image.upgrade_schedule().countdown().is_some_and(|countdown| level < countdown.level)
         {
             records.push(UpgradeSchedule::Idle.to_record());
         }
@@ -76,10 +76,12 @@ fn failed(Active { image, sessions, .. }: &Active, now_ms: u64) -> Vec<Broker> {
 /// Refuses while a broker has neither reported to this controller nor failed. After a power failure
 /// of all nodes, that tells whether the brokers have failed together.
 fn require_all_known(Active { image, sessions, .. }: &Active, now_ms: u64) -> Result<(), Failure> {
-    let has_reported =
-        |it: &Broker| sessions.get(it.id).is_some_and(|it| it.supported_level.is_some());
-    let is_unknown =
-        |it: &&Broker| it.is_readable() && !has_reported(it) && !sessions.has_failed(it, now_ms);
+    let has_reported = |broker: &Broker| {
+        sessions.get(broker.id).is_some_and(|session| session.supported_level.is_some())
+    };
+    let is_unknown = |broker: &&Broker| {
+        broker.is_readable() && !has_reported(broker) && !sessions.has_failed(broker, now_ms)
+    };
     let Some(unknown) = image.brokers().find(is_unknown) else { return Ok(()) };
     let message =
         format!("the controller does not know yet whether broker {} is alive; retry", unknown.id);

@@ -40,7 +40,8 @@ pub(super) struct Healing {
 impl<Q: Quorum> ControllerMachine<Q> {
     pub(super) fn heal(&mut self, now_ms: u64) {
         let Some(active) = &mut self.active else { return };
-        let (image, healing) = (&active.image, &mut active.healing);
+        let image = &active.image;
+        let healing = &mut active.healing;
         healing.fenced_since_ms.retain(|id, _| image.broker(*id).is_some_and(|it| it.fenced));
         if now_ms < healing.next_check_ms {
             return;
@@ -74,7 +75,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
         }
     }
 
-    /// Follows a reassignment, in entries of their own: an entry changes a partition at most once.
+    /// Lowers minimum ISR sizes after a reassignment. This takes separate entries, because an entry
+    /// changes a partition at most once.
     pub(super) fn lower_minimums(&mut self, topics: BTreeSet<TopicId>) {
         for id in topics {
             let Some(active) = &self.active else { return };
@@ -99,7 +101,8 @@ impl<Q: Quorum> ControllerMachine<Q> {
 }
 
 fn reassign(changes: Vec<ReassignPartition>) -> Option<Command> {
-    let (throttle_bytes_per_second, keeps_replica_count) = (None, false);
+    let throttle_bytes_per_second = None;
+    let keeps_replica_count = false;
     (!changes.is_empty()).then_some(Command::Reassign(Reassign {
         changes,
         throttle_bytes_per_second,
@@ -128,7 +131,7 @@ fn evacuate(image: &Image, dead: &[BrokerId]) -> Option<Command> {
 }
 
 /// Takes the audit topic off draining brokers when no other broker can take their replicas. Every
-/// cluster has this topic, so it must not keep one from shrinking below three brokers.
+/// cluster has this topic, so it must not keep a cluster from shrinking below three brokers.
 fn shrink_audit_topic(image: &Image) -> Option<Command> {
     let topic = image.topic(AUDIT_TOPIC)?;
     let state = topic.partition(0).filter(|it| it.leader.is_some() && !it.is_reassigning())?;
@@ -175,7 +178,8 @@ fn add_replicas(topic: &Topic, brokers: &[&Broker]) -> Option<Command> {
     reassign(changes.collect())
 }
 
-/// Only once all replicas are in sync: before that it would block commits.
+/// Raises the minimum ISR only once all replicas are in sync, because an earlier raise would block
+/// commits.
 fn raise_min_insync(topic: &Topic) -> Option<Command> {
     let is_ready =
         topic.partitions.iter().all(|partition| partition.isr.len() >= INTERNAL_REPLICAS);

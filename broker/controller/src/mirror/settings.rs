@@ -67,7 +67,7 @@ impl Image {
     ) -> Vec<ChangedSetting> {
         let present = self.effective_settings(topic).given;
         let describe = |(name, to): (String, Option<String>)| {
-            let default = settings::find(&name).map_or("", |it| it.default);
+            let default = settings::find(&name).map_or("", |setting| setting.default);
             let from = present.get(&name).map_or(default, String::as_str).to_owned();
             let to = to.unwrap_or_else(|| default.to_owned());
             (from != to).then_some(ChangedSetting { name, from, to })
@@ -97,8 +97,9 @@ pub fn settings_of_copy(
         Ok::<_, Failure>(())
     };
     // The bucket has the only copy of a tiered topic's older records.
-    let is_tiered =
-        local.and_then(|it| it.get("remote.storage.enable")).is_some_and(|it| it == "true");
+    let is_tiered = local
+        .and_then(|settings| settings.get("remote.storage.enable"))
+        .is_some_and(|value| value == "true");
     for (name, value, _) in source {
         let is_followed = |it: &&Setting| is_mirrored_setting(it.name) || is_optional(it.name);
         let is_taken = |it: &&Setting| is_followed(it) || (it.name == COPY_TO_BUCKET && !is_tiered);

@@ -1,4 +1,4 @@
-//! The measured load of disks and partitions, which the planner takes as an argument.
+//! The measured load of disks and partitions, which is the planner's input.
 
 use std::collections::BTreeMap;
 
@@ -6,26 +6,30 @@ use tidemark_protocol::{BrokerId, TopicPartition, messages::ReportLoadResponse};
 
 use crate::image::{Image, step::Step};
 
-/// A move fills no disk beyond this fraction, while any broker is well below it.
+/// A move fills no disk beyond this fraction of its capacity, as long as any broker's disk is well
+/// below it.
 const FILL_LIMIT: f64 = 0.8;
-/// Otherwise the limit is this much above the emptiest disk, up to [`FILL_LIMIT_MAX`].
+/// If all disks are fuller, the fill limit is this much above the emptiest disk, up to
+/// [`FILL_LIMIT_MAX`].
 const FILL_ABOVE_EMPTIEST: f64 = 0.04;
 const FILL_LIMIT_MAX: f64 = 0.9;
-/// A disk is nearly full this far above the limit, so that a move never calls for another.
+/// A disk counts as nearly full this far above the fill limit. The margin keeps one move from
+/// making another necessary.
 pub(super) const FULL_ABOVE_LIMIT: f64 = 0.05;
 /// A log preallocates up to twice the size of its active segment, within these bounds. They follow
 /// `Segment::allocate` in the storage crate.
 const PREALLOCATED_MIN: u64 = 32 << 10;
 const PREALLOCATED_MAX: u64 = 16 << 20;
-/// A replica's directory and small files.
+/// The disk space of a replica's directory and small files, in bytes.
 const REPLICA_OVERHEAD: u64 = 16 << 10;
-/// So few bytes per second in a whole cluster change no plan.
+/// Traffic below this many bytes per second in the whole cluster is ignored in plans.
 const TRAFFIC_MIN: f64 = 65_536.0;
 
 /// The complete report of each broker that has responded.
 pub type Reports = BTreeMap<BrokerId, ReportLoadResponse>;
 
-/// The default knows no load, so that only replicas and leaders are counted.
+/// The load of a cluster. The default value has no measurements, so the planner then counts only
+/// replicas and leaders.
 #[derive(Clone, Debug, Default)]
 pub struct Load {
     pub(super) disks: BTreeMap<BrokerId, Disk>,
@@ -37,19 +41,21 @@ pub struct Load {
 pub(super) struct Disk {
     pub(super) capacity: f64,
     pub(super) used: f64,
-    /// What moves that have just ended may still add to `used`, and take from it.
+    /// The bytes that recently ended moves may still add to `used` (`incoming`), or free
+    /// (`outgoing`).
     pub(super) incoming: f64,
     pub(super) outgoing: f64,
 }
 
-/// It does not depend on where the replicas are, so a move only shifts load between brokers.
+/// The load of one partition. It does not depend on where the replicas are, so a move only shifts
+/// load between brokers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct PartitionLoad {
-    /// The size of its largest replica.
+    /// The size of the partition's largest replica.
     pub(super) bytes: u64,
-    /// Its moving average, because retention makes the size rise and fall.
+    /// The moving average of `bytes`, because retention makes the size rise and fall.
     pub(super) mean_bytes: f64,
-    /// The most disk space that a copy takes.
+    /// The maximum disk space that one replica takes, including preallocated space.
     pub(super) space: u64,
     /// Bytes per second.
     pub(super) written: f64,
@@ -61,7 +67,8 @@ impl Load {
     pub fn of(image: &Image, reports: &Reports) -> Self {
         let mut load = Self::default();
         for (id, report) in reports {
-            let (capacity, used) = (float(report.capacity_bytes), float(report.used_bytes));
+            let capacity = float(report.capacity_bytes);
+            let used = float(report.used_bytes);
             let disk = Disk { capacity: capacity.max(1.0), used, incoming: 0.0, outgoing: 0.0 };
             load.disks.insert(*id, disk);
             for replica in &report.replicas {
@@ -89,7 +96,7 @@ impl Load {
         self.partitions.values().map(rate).sum::<f64>() >= TRAFFIC_MIN
     }
 
-    /// Counts a move that has ended as one that the disks do not show yet.
+    /// Accounts for the space of a move that has ended, which the disks' reports do not show yet.
     pub(crate) fn expect_space(&mut self, step: &Step, is_cancelled: bool) {
         let load = self.partitions.get(&step.partition).copied().unwrap_or_default();
         if let Some(disk) = self.disks.get_mut(if is_cancelled { &step.to } else { &step.from }) {
@@ -151,7 +158,7 @@ pub(super) fn whole(number: f64) -> u64 {
     number.round() as u64
 }
 
-/// The same for percentages and counts.
+/// Like [`whole`], for percentages and counts.
 pub(super) fn small(number: f64) -> u32 {
     u32::try_from(whole(number)).unwrap_or(u32::MAX)
 }

@@ -51,7 +51,7 @@ impl TopicDefaults {
     /// in precedence deletes more. A missing file or variable must not delete records.
     fn is_retained(&self, name: &str) -> bool {
         let [configured, copied] =
-            [&self.configured, &self.copied].map(|it| it.get(name).map(String::as_str));
+            [&self.configured, &self.copied].map(|settings| settings.get(name).map(String::as_str));
         let is_withheld = self.override_of(name).is_some_and(|it| Some(it) != configured);
         !is_withheld && deletes_more(name, configured, copied)
     }
@@ -142,7 +142,8 @@ impl Image {
 
     /// Why the configured defaults in effect are not those of every broker, in one sentence each.
     pub fn configured_defaults_warnings(&self) -> Vec<String> {
-        let (defaults, mut warnings) = (self.topic_defaults(), Vec::new());
+        let defaults = self.topic_defaults();
+        let mut warnings = Vec::new();
         for name in defaults.configured_names() {
             let votes = defaults.votes(self, name);
             let withheld = defaults.withheld_warnings(name, &votes);

@@ -17,8 +17,8 @@ use crate::{
     },
 };
 
-/// No default repeats the built-in minimum, a majority. This one does for one and for three replicas, so
-/// the other topics get their minimum as their own.
+/// No default equals the built-in minimum ISR, which is a majority. This value equals it for one
+/// and for three replicas, so topics with other counts get their minimum as their own setting.
 const MINIMUM_OVERRIDE: &str = "2";
 
 /// Values in effect that a topic gets as its own, so that no default replaces them.
@@ -110,7 +110,7 @@ impl Image {
         }
     }
 
-    /// The same for a broker that is about to store `overrides`.
+    /// The minimums that topics must keep, for a broker that is about to store `overrides`.
     pub fn pinned_minimums(&self, overrides: &TopicSettings) -> Vec<PinnedSettings> {
         let Some(default) = overrides.get(MIN_INSYNC_REPLICAS) else { return Vec::new() };
         let pinned = |topic: &Topic| {
@@ -137,7 +137,8 @@ impl Image {
     /// `pinned` without the values that somebody has set since. The broker must neither replace nor remove those.
     pub fn unchanged_pins(&self, pinned: &[PinnedSettings]) -> Vec<PinnedSettings> {
         let unchanged = pinned.iter().filter_map(|PinnedSettings { topic, values }| {
-            let (given, mut values) = (&self.topic(topic)?.given, values.clone());
+            let given = &self.topic(topic)?.given;
+            let mut values = values.clone();
             values.retain(|name, pinned| given.get(name).is_none_or(|own| own == pinned));
             (!values.is_empty()).then(|| PinnedSettings { topic: topic.clone(), values })
         });
@@ -171,7 +172,7 @@ impl Image {
 /// The minimum ISR size is not judged, because its built-in value depends on the topic.
 pub(super) fn restricts_more(name: &str, before: Option<&str>, after: Option<&str>) -> bool {
     let limit = |value: Option<&str>| {
-        value.or(neutral_value(name)).and_then(|it| it.parse().ok()).unwrap_or(u64::MAX)
+        value.or(neutral_value(name)).and_then(|text| text.parse().ok()).unwrap_or(u64::MAX)
     };
     match name {
         MAX_BATCH_BYTES | TIMESTAMP_BEFORE_MAX_MS | TIMESTAMP_AFTER_MAX_MS => {

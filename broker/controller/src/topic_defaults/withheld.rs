@@ -13,7 +13,8 @@
 //!    has corrected.
 //! 3. The withheld value does not become the configured one, so the removal of an override confirms nothing.
 //!
-//! A controller of 0.5.0 keeps only the first of these. The warnings name the dynamic default that it leaves.
+//! A controller of 0.5.0 keeps only the first invariant. The warnings name the dynamic default that
+//! it leaves.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +44,8 @@ impl TopicDefaults {
         self.configured.get(name).or(self.copied.get(name)).map(String::as_str)
     }
 
-    /// The dynamic default, if it has the form of an override. Release 0.5.0 would drop a mark.
+    /// The dynamic default, if it has the form of an override. Overrides carry no explicit mark,
+    /// because release 0.5.0 would drop it.
     pub(super) fn override_of(&self, name: &str) -> Option<&str> {
         // No value repeats the built-in minimum, so its override counts as an ordinary dynamic default.
         let value = Some(self.dynamic.get(name).filter(|_| name != MIN_INSYNC_REPLICAS)?.as_str());
@@ -75,8 +77,9 @@ impl TopicDefaults {
         self.by_broker.values().any(|configured| !self.riskier_values(configured).is_empty())
     }
 
-    /// Takes back the values in `agreed` that an override withholds. One that a controller of 0.5.0 has let
-    /// through is replaced, or the removal of the override would apply a value that no broker has.
+    /// Takes back the values in `agreed` that an override withholds. A value that a controller of
+    /// 0.5.0 has let through is replaced, or the removal of the override would apply a value that
+    /// no broker has.
     pub(super) fn hold_back(&self, agreed: &mut Self) {
         for name in self.dynamic.keys() {
             if let Some(value) = self.override_of(name)
@@ -113,7 +116,8 @@ impl Image {
         configured: &TopicSettings,
     ) -> TopicSettings {
         if self.feature_level > FeatureLevel::MINIMUM {
-            // No controller runs 0.5.0, and the others store them with the publication.
+            // No controller runs 0.5.0, and newer controllers store the overrides together with the
+            // publication.
             return TopicSettings::new();
         }
         let mut published = self.topic_defaults().clone();
@@ -131,11 +135,12 @@ impl Image {
     fn missing_overrides(&self, defaults: &TopicDefaults) -> TopicSettings {
         // An agreement can only be on values that each broker has.
         let distinct: BTreeSet<_> =
-            defaults.by_broker.values().map(|it| defaults.riskier_values(it)).collect();
+            defaults.by_broker.values().map(|values| defaults.riskier_values(values)).collect();
         let mut names = Vec::new();
         for riskier in distinct {
-            let (alone, others): (TopicSettings, TopicSettings) =
-                riskier.into_iter().partition(|it| self.is_risk(defaults, &[it.clone()].into()));
+            let (alone, others): (TopicSettings, TopicSettings) = riskier
+                .into_iter()
+                .partition(|setting| self.is_risk(defaults, &[setting.clone()].into()));
             names.extend(alone.into_keys());
             // A policy and a limit can be harmless by themselves.
             if others.len() > 1 && self.is_risk(defaults, &others) {
@@ -153,7 +158,8 @@ impl Image {
     fn is_risk(&self, defaults: &TopicDefaults, values: &TopicSettings) -> bool {
         let mut agreed = defaults.clone();
         agreed.configured.extend(values.clone());
-        let (mut before, mut after) = (self.clone(), self.clone());
+        let mut before = self.clone();
+        let mut after = self.clone();
         // No controller accepts defaults that it cannot apply.
         before.set_topic_defaults(defaults.clone()).is_ok()
             && after.set_topic_defaults(agreed).is_ok()
@@ -166,8 +172,8 @@ impl Image {
         let before = self.topic_defaults();
         let is_needless = |name: &str, value: &str| {
             let is_newly_agreed = before.configured.get(name) != next.configured.get(name);
-            let is_confirmation =
-                is_newly_agreed && next.configured.get(name).is_some_and(|it| it == value);
+            let is_confirmation = is_newly_agreed
+                && next.configured.get(name).is_some_and(|configured| configured == value);
             // The overrides of the raise precede the brokers' values.
             let was_withholding = before.override_of(name).is_some()
                 && (before.has_riskier_vote(name, value)
