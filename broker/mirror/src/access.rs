@@ -32,14 +32,15 @@ use crate::{
     standby,
 };
 
-/// What the source has, as far as it exists here.
+/// The source's ACLs and quotas, as far as this cluster supports them.
 #[derive(Default)]
 struct SourceAccess {
     rules: BTreeSet<Rule>,
     quotas: BTreeMap<QuotaEntity, Quota>,
-    /// The principals of DENY ACLs that do not exist here. They keep all ACLs from being copied.
+    /// The principals of DENY ACLs that this cluster does not support. While there are any, no ACL
+    /// is copied.
     unsupported_denials: BTreeSet<String>,
-    /// About the other ACLs and quotas that do not exist here.
+    /// Findings about the other ACLs and quotas that this cluster does not support.
     findings: Vec<Finding>,
 }
 
@@ -50,8 +51,8 @@ async fn read(client: &mut Client, image: &Image) -> Result<SourceAccess, String
     let hint = |why| {
         format!("{why}; the source's user needs `Describe` and `DescribeConfigs` on the cluster")
     };
-    let (acls, quotas) =
-        (client.call_any(DescribeAcls).await, client.call_optional(DescribeQuotas).await);
+    let acls = client.call_any(DescribeAcls).await;
+    let quotas = client.call_optional(DescribeQuotas).await;
     for (right, error) in [
         (Right::DescribeCluster, acls.as_ref().err()),
         (Right::DescribeClusterConfigs, quotas.as_ref().err()),
@@ -60,15 +61,17 @@ async fn read(client: &mut Client, image: &Image) -> Result<SourceAccess, String
             client.missing_rights.add(right, "");
         }
     }
-    let (acls, quotas) = (acls.map_err(hint)?, quotas.map_err(hint)?);
+    let acls = acls.map_err(hint)?;
+    let quotas = quotas.map_err(hint)?;
     let mut access = SourceAccess::default();
     if quotas.is_none() {
         let warning = "the source does not support DescribeClientQuotas, so quotas are not copied";
         access.findings.push(Kind::Caveat.of_mirror(warning));
-        // So that those copied earlier stay.
+        // Adding this cluster's quotas keeps those that were copied earlier.
         access.quotas.extend(image.access().quotas.iter().map(|(it, quota)| (it.clone(), *quota)));
     }
-    let (mut allowing, mut limits) = (BTreeSet::new(), BTreeSet::new());
+    let mut allowing = BTreeSet::new();
+    let mut limits = BTreeSet::new();
     for acl in acls {
         match acl.rule().filter(|rule| AccessChange::AddRule(rule.clone()).is_valid()) {
             Some(rule) => access.rules.insert(rule),
@@ -132,10 +135,10 @@ fn surprises(image: &Image, mirror: &str, source: &SourceAccess) -> Vec<Finding>
              ACLs for {ANONYMOUS}"
         ));
     }
-    let denies_all = |it: &&Rule| {
-        (it.permission, it.user.as_str(), it.resource)
+    let denies_all = |rule: &&Rule| {
+        (rule.permission, rule.user.as_str(), rule.resource)
             == (Permission::Deny, ANY, ResourceKind::Topic)
-            && matches!(it.operation, Operation::Write | Operation::All)
+            && matches!(rule.operation, Operation::Write | Operation::All)
     };
     let denials: Vec<_> = source.rules.iter().filter(denies_all).cloned().collect();
     if !denials.is_empty() && image.copied_access(mirror).is_none() {
@@ -152,7 +155,7 @@ pub(super) struct Purpose<'a> {
     pub(super) writers: Writers<'a>,
     /// Whether the topics are adopted, so that access is compared even if it is not copied.
     pub(super) is_adopted: bool,
-    /// Whether an operator has asked, who is told more than `status` shows.
+    /// Whether the inspection is for an operator's command, which reports more than `status` shows.
     pub(super) is_command: bool,
 }
 
@@ -160,13 +163,14 @@ pub(super) struct Purpose<'a> {
 #[derive(Default)]
 pub(super) struct Inspection {
     pub(super) findings: Vec<Finding>,
-    /// What makes them follow the source.
+    /// The changes that make the ACLs and quotas follow the source.
     changes: Vec<ChangeMirror>,
-    /// What a majority of the source's brokers must have before that.
+    /// The access that a majority of the source's brokers must confirm before the changes are
+    /// stored.
     unconfirmed: Option<SourceAccess>,
 }
 
-/// It changes nothing.
+/// Compares the ACLs and quotas with the source's, and changes nothing.
 pub(super) async fn inspect(
     client: &mut Client,
     image: &Image,
@@ -201,15 +205,16 @@ pub(super) async fn inspect(
     }
     // The topics of the command are copies, or become ones.
     let has_moved =
-        |it: &str| client.cluster.topics.contains_key(it) && !writers.topics.contains(it);
+        |topic: &str| client.cluster.topics.contains_key(topic) && !writers.topics.contains(topic);
     let plan = image.plan_access(mirror, (&source.rules, &source.quotas), has_moved);
     findings.extend(compare::differences(&plan, true, writers));
     // The first copy has the source's existing DENY ACLs, which are no fence. A source that allows
     // nothing explicitly had no ACLs to copy before its fence.
     let is_first = image.copied_access(mirror).is_none()
-        && source.rules.iter().any(|it| it.permission == Permission::Allow);
+        && source.rules.iter().any(|rule| rule.permission == Permission::Allow);
     let change = |some: &[AccessChange]| {
-        let (mirror, changes) = ((*mirror).to_owned(), some.to_vec());
+        let mirror = (*mirror).to_owned();
+        let changes = some.to_vec();
         if is_first {
             ChangeMirror::Access { mirror, changes }
         } else {
@@ -274,7 +279,8 @@ pub(super) async fn follow(
     mirror: &str,
     client: &mut Client,
 ) -> Result<Vec<Finding>, String> {
-    let (image, writers) = (mirrors.node.image(), Writers::default());
+    let image = mirrors.node.image();
+    let writers = Writers::default();
     let config = &image.require_mirror(mirror).map_err(|failure| failure.message)?.config;
     let purpose = Purpose { mirror, config, writers, is_adopted: false, is_command: false };
     let inspection = inspect(client, &image, &purpose).await?;
@@ -292,10 +298,10 @@ pub(super) fn restrictions(
 ) -> (Fences, Vec<Finding>) {
     let fences = image.restrictions(mirror, topics, choice.users(), now_ms);
     let may_write = |user: &str| {
-        image.access().rules.iter().any(|it| {
-            (it.permission, it.user.as_str()) == (Permission::Allow, user)
-                && matches!(it.operation, Operation::Write | Operation::All)
-                && covers(&it, topics)
+        image.access().rules.iter().any(|rule| {
+            (rule.permission, rule.user.as_str()) == (Permission::Allow, user)
+                && matches!(rule.operation, Operation::Write | Operation::All)
+                && covers(&rule, topics)
         })
     };
     let findings = compare::restrictions(&fences, choice, topics, may_write);
@@ -353,7 +359,9 @@ pub(super) async fn adopt(
 /// Stops copying access, and removes what was copied. Returns a warning about what stays.
 pub(crate) async fn remove(mirrors: &Mirrors, name: &str) -> Result<Option<String>, Failure> {
     let known = mirrors.node.image().require_mirror(name)?.clone();
-    let (mut config, cluster_id, now_ms) = (known.config, known.cluster_id, known.started_ms);
+    let mut config = known.config;
+    let cluster_id = known.cluster_id;
+    let now_ms = known.started_ms;
     config.copies_access = false;
     let mirror = || name.to_owned();
     mirrors.submit(ChangeMirror::Start { mirror: mirror(), config, cluster_id, now_ms }).await?;

@@ -64,7 +64,8 @@ async fn read(sides: &mut Sides<'_>, from: Offset) -> Result<Part, Failure> {
 /// Compares the last batch, which begins at `last`. If compaction has removed it, earlier records still
 /// show whether the topic is another one.
 async fn records(sides: &mut Sides<'_>, last: Option<Offset>) -> Result<Verdict, Failure> {
-    let (start, end) = (source_start(sides).await?, sides.view.latest_offset()?);
+    let start = source_start(sides).await?;
+    let end = sides.view.latest_offset()?;
     let local_start = sides.view.known_log_start_offset()?;
     let mut found = Comparison::default();
     match last.map(|last| last.max(start).max(local_start)) {
@@ -76,7 +77,8 @@ async fn records(sides: &mut Sides<'_>, last: Option<Offset>) -> Result<Verdict,
         None if start < local_start => return Ok(Verdict::Halted(Halt::Diverged(start))),
         _ => {}
     }
-    let (mut from, mut is_decided) = (start.max(local_start), found.equal > 0);
+    let mut from = start.max(local_start);
+    let mut is_decided = found.equal > 0;
     for _ in 0..PARTS_MAX {
         if is_decided || found.different.is_some() || from >= end {
             break;
@@ -95,7 +97,8 @@ async fn deleted_keys(
     mut keys: DeletedKeys,
     mut rate: Rate,
 ) -> Result<Verdict, Failure> {
-    let (mirrors, view) = (sides.mirrors, Arc::clone(&sides.view));
+    let mirrors = sides.mirrors;
+    let view = Arc::clone(&sides.view);
     let end = view.latest_offset()?;
     let mut from = source_start(sides).await?.max(view.known_log_start_offset()?);
     let mut source_end = end;
@@ -103,7 +106,7 @@ async fn deleted_keys(
     while from < end || (from < source_end && keys.first().is_some()) {
         let (ours, theirs) = if from < end {
             let Part { mut ours, theirs, end, source_end: newest } = read(sides, from).await?;
-            // One that ends later may overlap batches of the source that were not read yet.
+            // A batch that ends later may overlap batches of the source that were not read yet.
             let whole = ours.iter().take_while(|it| it.header.next_offset() <= end).count();
             ours.truncate(whole.max(1));
             source_end = source_end.max(newest);
@@ -116,7 +119,8 @@ async fn deleted_keys(
         };
         let next = ours.last().map_or(from + 1, |it| it.header.next_offset());
         let adding = move || {
-            ours.iter().try_for_each(|it| keys.add(it, overlapping(theirs.as_deref(), it)))?;
+            ours.iter()
+                .try_for_each(|batch| keys.add(batch, overlapping(theirs.as_deref(), batch)))?;
             Ok(keys)
         };
         match mirrors.node.memory.decompress(&mirrors.node.tasks, adding).await? {
@@ -141,8 +145,8 @@ async fn pay_for(bytes: u64, rate: &mut Rate) {
 }
 
 fn overlapping<'a>(all: Option<&'a [Batch]>, batch: &Batch) -> Option<&'a [Batch]> {
-    let all =
-        &all?[all?.partition_point(|it| it.header.next_offset() <= batch.header.base_offset)..];
+    let all = &all?
+        [all?.partition_point(|other| other.header.next_offset() <= batch.header.base_offset)..];
     Some(&all[..all.partition_point(|it| it.header.base_offset < batch.header.next_offset())])
 }
 

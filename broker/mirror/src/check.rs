@@ -87,7 +87,8 @@ pub(crate) struct Request<'a> {
     pub(crate) config: MirrorConfig,
     /// Whether existing topics become copies.
     pub(crate) adopts: bool,
-    /// Whether they may only do so if the source has promoted its copies of them.
+    /// Whether existing topics may become copies only if the source has promoted its copies of
+    /// them.
     pub(crate) is_fail_back: bool,
     /// The promotion that follows a fail-back, if that is to be judged too.
     pub(crate) promotion: Option<PromotionOptions>,
@@ -112,12 +113,14 @@ struct Check<'a> {
     continued: BTreeSet<TopicPartition>,
 }
 
-/// Unless it is a dry run or something blocks that, it also starts the mirror.
+/// Inspects the source. Unless the request is a dry run or a finding blocks it, this also starts
+/// the mirror.
 pub(crate) async fn check(
     mirrors: &Mirrors,
     mut request: Request<'_>,
 ) -> Result<ChangeMirrorResponse, Failure> {
-    let (node, image) = (&mirrors.node, mirrors.node.image());
+    let node = &mirrors.node;
+    let image = mirrors.node.image();
     let cluster_id = image.mirror(request.name).map(|mirror| mirror.cluster_id.clone());
     let client =
         mirrors.client(request.name, Origin { name: request.config.source.clone(), cluster_id });
@@ -164,16 +167,20 @@ async fn start(
 ) -> Result<(), Failure> {
     ensure(&mirrors.node, GROUPS, tidemark_node::TIMEOUT_MS_MAX).await?;
     standby::reserve_ids(mirrors, catalog).await?;
-    let (mirror, cluster_id) = (name.to_owned(), client.cluster.id.clone());
+    let mirror = name.to_owned();
+    let cluster_id = client.cluster.id.clone();
     let now_ms = mirrors.node.clock.wall_ms();
     mirrors.submit(ChangeMirror::Start { mirror, config, cluster_id, now_ms }).await?;
     let pass = if adopts { Pass::Adopt } else { Pass::Follow };
     let followed = Box::pin(topics::follow(mirrors, name, client, pass)).await;
-    let mut problems =
-        followed.map_or_else(|problem| vec![problem], |it| Invocation::STATUS.judge(&it).blockers);
+    let mut problems = followed.map_or_else(
+        |problem| vec![problem],
+        |findings| Invocation::STATUS.judge(&findings).blockers,
+    );
     if adopts {
         problems.extend(Box::pin(access::adopt(mirrors, name, client)).await.err());
-        // So that users are marked as copies before the source changes one. Later rounds report failures.
+        // Copy the definitions now, so that users are marked as copies before the source changes
+        // one. Later rounds report failures.
         drop(Box::pin(standby::follow(mirrors, name, client, Part::Definitions)).await);
     }
     let Some(problem) = problems.first() else { return Ok(()) };
@@ -219,7 +226,8 @@ impl Check<'_> {
 
     /// Breaks if there are too many to inspect.
     fn select_topics(&mut self) -> ControlFlow<()> {
-        let (cluster, config) = (Arc::clone(&self.client.cluster), self.request.config.clone());
+        let cluster = Arc::clone(&self.client.cluster);
+        let config = self.request.config.clone();
         let matches = |pattern| cluster.topics.keys().any(|name| wildcard::matches(pattern, name));
         let unmatched = some_of(config.topics.iter().filter(|it| !matches(it)).map(|it| quote(it)));
         if !unmatched.is_empty() {
@@ -247,7 +255,8 @@ impl Check<'_> {
 
     /// Everything besides topics and ACLs, and what a mirror that is running already has stored.
     async fn inspect_state(&mut self) -> Result<(), String> {
-        let (mirrors, Request { name, config, adopts, .. }) = (self.mirrors, &self.request);
+        let mirrors = self.mirrors;
+        let Request { name, config, adopts, .. } = &self.request;
         let reading =
             offsets::read(mirrors, &mut self.client, &self.partitions, &config.groups, false)
                 .await?;
@@ -284,7 +293,8 @@ impl Check<'_> {
             Purpose { mirror: name, config, writers, is_adopted: *adopts, is_command: true };
         let inspection = access::inspect(&mut self.client, &self.image, &purpose).await?;
         if let Some(PromotionOptions { restored_writes, .. }) = promotion {
-            let (image, topics) = (inspection.preview(&self.image), &purpose.writers.topics);
+            let image = inspection.preview(&self.image);
+            let topics = &purpose.writers.topics;
             let now_ms = self.mirrors.node.clock.wall_ms();
             self.findings
                 .extend(access::restrictions(&image, name, topics, restored_writes, now_ms).1);
@@ -318,8 +328,9 @@ impl Check<'_> {
         topic.partitions = source.partitions.len().try_into().unwrap_or(u32::MAX);
         for partition in 0..topic.partitions {
             let found = wanted(name, source, partition, |_| 0);
-            self.partitions
-                .extend(found.map(|(leader, it)| ((Arc::clone(name), partition), leader, it)));
+            self.partitions.extend(
+                found.map(|(leader, request)| ((Arc::clone(name), partition), leader, request)),
+            );
         }
         self.topics.insert(Arc::clone(name), topic);
     }
@@ -337,8 +348,9 @@ impl Check<'_> {
             let mut add = |kind: Kind, text| self.findings.push(kind.of_topic(&name, text));
             configs_of_topic(&configs, &given, |text| add(Kind::Caveat, text));
             ignored_settings(&configs, |text| add(Kind::Information, text));
-            let is_adopted =
-                |it: &&Arc<Topic>| self.request.adopts && self.image.mirrored(it.id).is_none();
+            let is_adopted = |topic: &&Arc<Topic>| {
+                self.request.adopts && self.image.mirrored(topic.id).is_none()
+            };
             let Some(adopted) = self.image.topic(&name).filter(is_adopted) else { continue };
             let config = TopicConfig::new(&settings::understood(&given), &given);
             let risks = DataRisk::between(&adopted.config, &config.map_err(|it| it.message)?);
@@ -357,7 +369,8 @@ impl Check<'_> {
         let starts = self.client.limits(&self.partitions, Limit::Start).await?;
         let ends = self.client.limits(&self.partitions, Limit::HighWatermark).await?;
         let stable = self.client.limits(&self.partitions, Limit::LastStable).await?;
-        let (began, mut sampled) = (Instant::now(), BTreeMap::new());
+        let began = Instant::now();
+        let mut sampled = BTreeMap::new();
         for (key, leader, wanted) in &self.partitions {
             let topic = self.topics.get_mut(&key.0).expect("every partition has its topic");
             let (Ok(start), Ok(end)) = (&starts[key], &ends[key]) else {
@@ -457,7 +470,7 @@ impl Check<'_> {
         for (name, topic) in &mut self.topics {
             topic.size_bytes = sizes
                 .get(&**name)
-                .map(|all| all.values().fold(0_u64, |sum, it| sum.saturating_add(*it)));
+                .map(|all| all.values().fold(0_u64, |sum, size| sum.saturating_add(*size)));
             needed = needed.saturating_add(
                 topic.size_bytes.filter(|_| self.image.topic(name).is_none()).unwrap_or(0),
             );
@@ -466,7 +479,8 @@ impl Check<'_> {
         let each = needed.saturating_mul(replicas) / self.image.brokers().len().max(1) as u64;
         let free = self.mirrors.node.disk_watch.space().free_bytes;
         if each > free {
-            let (each, free) = (each >> 20, free >> 20);
+            let each = each >> 20;
+            let free = free >> 20;
             self.warn(format!(
                 "each broker needs about {each} MiB, but this one has {free} MiB free"
             ));
@@ -505,7 +519,7 @@ fn configs_of_topic(configs: &[Config], given: &TopicSettings, mut report: impl 
     if number("max.message.bytes") > Some(BATCH_BYTES_MAX as u64) {
         report("allows batches above 32 MiB, and copying stops at the first one".to_owned());
     }
-    if value("cleanup.policy").is_some_and(|it| it.contains("compact"))
+    if value("cleanup.policy").is_some_and(|policy| policy.contains("compact"))
         && number("delete.retention.ms").is_some_and(|ms| ms < TOMBSTONES_KEPT_MS_MIN)
     {
         report("copying stops if it falls behind by delete.retention.ms, which is below an hour; raise it at the source".to_owned());

@@ -55,7 +55,7 @@ pub(super) fn unread_seconds(image: &Image, mirror: &str, now_ms: TimestampMs) -
 }
 
 fn of_schemas(image: &Image, mirror: &str) -> Option<Finding> {
-    image.unread_schemas(mirror).filter(|it| !it.is_accepted).map(|_| {
+    image.unread_schemas(mirror).filter(|unread| !unread.is_accepted).map(|_| {
         Kind::Caveat.of_mirror("the mirror cannot read the source's schemas, so records may arrive without theirs; if the \
          source assigns over 500,000 ids meanwhile, an id that is assigned here can get two meanings")
     })
@@ -81,7 +81,8 @@ pub(super) fn first_halted<'a>(
 /// Why copies are halted, and what to do.
 pub(super) fn halted(image: &Image, mirror: &str) -> Vec<Finding> {
     let describe = |(topic, _): (&Arc<Topic>, _)| {
-        let ((partition, reason), name) = (first_halted(image, topic)?, &topic.name);
+        let (partition, reason) = first_halted(image, topic)?;
+        let name = &topic.name;
         let text = format!(
             "{name}/{partition} has stopped: {reason}; replace the copy with `tidemark mirror resync \
              {mirror} {name}`, or keep it, without the source's later records, with `tidemark mirror \
@@ -99,7 +100,8 @@ pub(crate) async fn accept(
     name: &str,
     patterns: &[String],
 ) -> Result<ChangeMirrorResponse, Failure> {
-    let (image, mut response) = (mirrors.node.image(), ChangeMirrorResponse::default());
+    let image = mirrors.node.image();
+    let mut response = ChangeMirrorResponse::default();
     response.cluster_id.clone_from(&image.require_mirror(name)?.cluster_id);
     require_matches(&image, name, patterns)?;
     let ids: Vec<_> = chosen(&image, name, patterns).iter().map(|(topic, _)| topic.id).collect();
@@ -133,7 +135,7 @@ pub(super) async fn written_after_promotion(
     let ends = client.limits(&partitions, Limit::HighWatermark).await.ok()?;
     let grown = partitions.iter().filter(|(id, ..)| {
         // The barrier has taken one offset, unless the partition was empty.
-        let copied = image.promoted_at(*id).map(|it| it.offset.saturating_sub(1));
+        let copied = image.promoted_at(*id).map(|barrier| barrier.offset.saturating_sub(1));
         ends[id].as_ref().ok().zip(copied).is_some_and(|(end, copied)| *end > copied)
     });
     let grown: Vec<_> = grown.map(|(id, _, it)| format!("{}/{}", it.topic, id.partition)).collect();

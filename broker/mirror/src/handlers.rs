@@ -46,7 +46,8 @@ async fn change(
 ) -> Result<ChangeMirrorResponse, Failure> {
     let waivers = request.waivers();
     let ChangeMirrorRequest { name, action, timeout_ms, .. } = request;
-    let (mirrors, name) = (&*mirrors, name.as_str());
+    let mirrors = &*mirrors;
+    let name = name.as_str();
     let changing = async {
         if let Some(options) = action.promotion() {
             let audit = |image: &Image, change: &AccessChange| -> EndAudit {
@@ -100,13 +101,14 @@ pub(crate) async fn describe_mirrors(
     request: DescribeMirrorsRequest,
 ) -> Result<DescribeMirrorsResponse, Failure> {
     let describing = async {
-        let (mut response, image) = (progress::describe(&mirrors).await, broker.image());
+        let mut response = progress::describe(&mirrors).await;
+        let image = broker.image();
         if !broker.may(&image, Operation::Alter, CLUSTER) {
             // Findings name topics, groups and users of both clusters.
             for status in &mut response.mirrors {
                 let listed = status.topics.len();
-                status.topics.retain(|it| {
-                    broker.may(&image, Operation::Describe, tidemark_service::topic(&it.name))
+                status.topics.retain(|topic| {
+                    broker.may(&image, Operation::Describe, tidemark_service::topic(&topic.name))
                 });
                 let hidden = u32::try_from(listed - status.topics.len()).unwrap_or(u32::MAX);
                 status.unlisted_topics = status.unlisted_topics.saturating_add(hidden);

@@ -62,7 +62,7 @@ pub struct Mirrors {
     readings: AtomicU64,
 }
 
-/// Its part in one mirror.
+/// This broker's part in one mirror.
 #[derive(Debug, Default)]
 struct State {
     copies: Mutex<BTreeMap<TopicPartition, Copy>>,
@@ -72,7 +72,7 @@ struct State {
     standby: standby::Standby,
     /// The newest reading of group offsets that has reached this broker's coordinators.
     newest_reading: tokio::sync::Mutex<(LeaderEpoch, u64)>,
-    /// For the next comparisons with the source.
+    /// Idle clients, which are kept for the next comparisons with the source.
     spare_clients: Mutex<Vec<Client>>,
     /// The newest metadata that any client here has got.
     known: Arc<Mutex<Option<Known>>>,
@@ -102,12 +102,12 @@ impl Mirrors {
     /// Returns once this node's metadata has the change.
     pub(crate) async fn submit(&self, change: ChangeMirror) -> Result<(), Failure> {
         let is_done = |image: &Image| image.has_mirror_change(&change) == Ok(true);
-        let (submission, images) =
-            (Submission::ChangeMirror(change.clone()), self.node.images.clone());
+        let submission = Submission::ChangeMirror(change.clone());
+        let images = self.node.images.clone();
         self.node.control.submit_until(&submission, images, is_done, CONTROLLER_TIMEOUT).await
     }
 
-    /// Like [`Self::submit`], but it does not ask the controller for what this node's metadata has.
+    /// Like [`Self::submit`], but skips a change that this node's metadata already has.
     async fn store(&self, change: FactChange) -> Result<(), Failure> {
         let change = ChangeMirror::Facts(change);
         if self.node.image().has_mirror_change(&change)? {
@@ -120,7 +120,8 @@ impl Mirrors {
 
 /// Runs the tasks of each mirror for as long as it exists.
 async fn run(mirrors: Arc<Mirrors>, shutdown: Shutdown) {
-    let (mut images, mut newest) = (mirrors.node.images.clone(), 0);
+    let mut images = mirrors.node.images.clone();
+    let mut newest = 0;
     let mut running: BTreeMap<(String, i64), Shutdown> = BTreeMap::new();
     loop {
         let image = Arc::clone(&images.borrow_and_update());

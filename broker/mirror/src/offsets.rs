@@ -68,14 +68,15 @@ pub(super) async fn read<K: Clone>(
         keys.entry(&wanted.topic).or_default().insert(wanted.partition, key);
     }
     let mut reading = Reading::new(mirrors.readings.fetch_add(1, Ordering::Relaxed));
-    let (mut failed, mut bytes) = (BTreeMap::<Unread, BTreeSet<String>>::new(), 0);
+    let mut failed = BTreeMap::<Unread, BTreeSet<String>>::new();
+    let mut bytes = 0;
     let mut answered = BTreeSet::new();
     for broker in client.brokers() {
         let mut listed = client.call(broker, ListGroups).await?;
         listed.retain(|it| it.protocol_type != "share" && patterns.includes(&it.name));
         for some in listed.chunks(PIPELINED_MAX) {
             let calls: Vec<_> =
-                some.iter().map(|it| OffsetFetch::new(&it.name, requires_stable)).collect();
+                some.iter().map(|group| OffsetFetch::new(&group.name, requires_stable)).collect();
             for (group, topics) in some.iter().zip(client.call_all(broker, &calls).await?) {
                 if topics.is_ok() && !answered.insert(group.name.clone()) {
                     client.distrust_metadata();
@@ -110,7 +111,8 @@ pub(super) async fn copy(
     client: &mut Client,
     epoch: LeaderEpoch,
 ) -> Result<Vec<Finding>, String> {
-    let (image, began) = (mirrors.node.image(), Instant::now());
+    let image = mirrors.node.image();
+    let began = Instant::now();
     let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let partitions = copied_partitions(&image, &Arc::clone(&client.cluster), copying);
     let patterns = &image.require_mirror(name).map_err(|failure| failure.message)?.config.groups;
@@ -136,7 +138,8 @@ async fn await_records(
     name: &str,
     ends: &BTreeMap<TopicPartition, Offset>,
 ) -> BTreeMap<TopicPartition, CopyProgress> {
-    let (began, state) = (Instant::now(), mirrors.state(name));
+    let began = Instant::now();
+    let state = mirrors.state(name);
     loop {
         let progress = gather(mirrors, name).await.partitions;
         let image = mirrors.node.image();
@@ -162,7 +165,8 @@ pub(super) async fn store(
     reading: Reading<TopicPartition>,
     progress: &BTreeMap<TopicPartition, CopyProgress>,
 ) -> Result<Option<Finding>, String> {
-    let (sequence, index) = ((epoch, reading.number), mirrors.node.image().metadata_index());
+    let sequence = (epoch, reading.number);
+    let index = mirrors.node.image().metadata_index();
     let empty = MirrorOffsetsRequest::new(name.to_owned(), sequence, index, Vec::new());
     let local = send(mirrors, &empty, capped(reading.groups, progress), reading.removed).await;
     let local = local.map_err(|failure| format!("cannot store group offsets: {failure}"))?;
@@ -188,7 +192,8 @@ pub(super) async fn preview(
         Err(failure) if failure.code == ErrorCode::UnsupportedApi => listing::Offsets::new(),
         all => all.map_err(failed)?,
     };
-    // In this order, an offset that is copied meanwhile does not look like an own one.
+    // With the listings in this order, an offset that is copied meanwhile is not taken for one that
+    // the group has committed here.
     let is_chosen = |_: &str, id| bounds.contains_key(&id);
     let replaceable = listing::replaceable(mirrors, name, is_chosen).await.map_err(failed)?;
     let own = all
@@ -212,7 +217,9 @@ async fn send(
     commits: Commits,
     removed: Vec<(String, TopicPartition)>,
 ) -> Result<BTreeSet<String>, Failure> {
-    let (node, image, mut requests) = (&mirrors.node, mirrors.node.image(), BTreeMap::new());
+    let node = &mirrors.node;
+    let image = mirrors.node.image();
+    let mut requests = BTreeMap::new();
     for (group, offsets) in commits {
         let mut name_bytes = group.len();
         for offset in offsets {
@@ -279,7 +286,8 @@ pub(crate) async fn receive(
     let storing = async {
         mirrors.node.image_from(metadata_index).await?.require_mirror(&name)?;
         let state = mirrors.state(&name);
-        let (mut newest, mut answers) = (state.newest_reading.lock().await, Vec::new());
+        let mut newest = state.newest_reading.lock().await;
+        let mut answers = Vec::new();
         let image = mirrors.node.image();
         let is_current = supervisor(&image, &name).is_some_and(|(_, epoch)| epoch == sequence.0);
         let Some(topic) = image.topic(GROUPS).filter(|_| is_current && sequence >= *newest) else {
@@ -288,7 +296,7 @@ pub(crate) async fn receive(
         *newest = sequence;
         let phase = if is_promoting { MirrorPhase::Promoting } else { MirrorPhase::Copying };
         let since_ms = |id: TopicPartition| {
-            let state = image.mirrored(id.topic_id).filter(|it| it.mirror == name)?;
+            let state = image.mirrored(id.topic_id).filter(|state| state.mirror == name)?;
             (state.phase == phase).then_some(state.since_ms)
         };
         let since = |one: OffsetToCommit| since_ms(one.partition).map(|ms| (one, ms));
@@ -321,7 +329,7 @@ pub(crate) async fn receive(
             let (own, other): (Vec<_>, Vec<_>) = outcomes
                 .into_iter()
                 .filter_map(Result::err)
-                .partition(|it| *it == ErrorCode::GroupNotEmpty);
+                .partition(|code| *code == ErrorCode::GroupNotEmpty);
             if let Some(code) = other.first() {
                 return Err(Failure::new(
                     *code,

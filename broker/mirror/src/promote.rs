@@ -45,7 +45,7 @@ type Ends = BTreeMap<TopicPartition, Result<Offset, String>>;
 
 /// Begins the audit event of a change of the ACLs in this image.
 pub(crate) type AuditChange<'a> = &'a (dyn Fn(&Image, &AccessChange) -> EndAudit + Sync);
-/// Ends it, with the failure if there was one.
+/// Ends the audit event, with the failure if there was one.
 pub(crate) type EndAudit = Box<dyn FnOnce(Option<&Failure>) + Send>;
 
 struct Promotion<'a> {
@@ -64,7 +64,7 @@ struct Promotion<'a> {
 struct SourceLogs {
     partitions: Partitions,
     ends: Ends,
-    /// The topics that it has deleted.
+    /// The topics that the source has deleted.
     deleted: BTreeSet<Arc<str>>,
 }
 
@@ -82,10 +82,11 @@ pub(super) fn require_matches(
     name: &str,
     patterns: &[String],
 ) -> Result<(), Failure> {
-    let is_own =
-        |topic: &&Arc<Topic>| image.mirror_state(topic.id).is_some_and(|it| it.mirror == name);
+    let is_own = |topic: &&Arc<Topic>| {
+        image.mirror_state(topic.id).is_some_and(|state| state.mirror == name)
+    };
     let names = |pattern: &&String| {
-        image.topics().filter(is_own).any(|it| wildcard::matches(pattern, &it.name))
+        image.topics().filter(is_own).any(|topic| wildcard::matches(pattern, &topic.name))
     };
     let Some(pattern) = patterns.iter().find(|pattern| !names(pattern)) else { return Ok(()) };
     let message = format!("no topic of mirror {name} matches {pattern:?}");
@@ -99,7 +100,8 @@ pub(super) fn chosen<'i>(
     patterns: &[String],
 ) -> Vec<(&'i Arc<Topic>, &'i MirroredTopic)> {
     let is_named = |topic: &Topic| {
-        patterns.is_empty() || patterns.iter().any(|it| wildcard::matches(it, &topic.name))
+        patterns.is_empty()
+            || patterns.iter().any(|pattern| wildcard::matches(pattern, &topic.name))
     };
     let copies = image.topics().filter_map(|topic| Some((topic, image.mirrored(topic.id)?)));
     copies.filter(|(topic, state)| state.mirror == name && is_named(topic)).collect()
@@ -116,11 +118,13 @@ pub(crate) async fn promote(
     let image = mirrors.node.image();
     let mirror = image.require_mirror(name)?;
     require_matches(&image, name, patterns)?;
-    let ((findings, unstored_access, response), config) = (Default::default(), &mirror.config);
+    let (findings, unstored_access, response) = Default::default();
+    let config = &mirror.config;
     let mut promotion =
         Promotion { mirrors, name, config, options, waivers, findings, unstored_access, response };
     promotion.response.cluster_id.clone_from(&mirror.cluster_id);
-    let (mut client, mut logs) = (mirrors.client(name, Origin::of(mirror)), None);
+    let mut client = mirrors.client(name, Origin::of(mirror));
+    let mut logs = None;
     if force && !mirror.is_ending {
         promotion.findings.push(standby::abandon(mirrors, is_dry).await?);
     } else if !mirror.is_ending {
@@ -159,15 +163,18 @@ impl Promotion<'_> {
 
     /// Describes the promotion, and adds the findings that the metadata has.
     async fn plan(&mut self, logs: Option<&SourceLogs>) -> Plan {
-        let (mirrors, name, options) = (self.mirrors, self.name, self.options);
+        let mirrors = self.mirrors;
+        let name = self.name;
+        let options = self.options;
         let gathered = gather(mirrors, name).await;
-        let (image, now_ms) = (mirrors.node.image(), mirrors.node.clock.wall_ms());
+        let image = mirrors.node.image();
+        let now_ms = mirrors.node.clock.wall_ms();
         let mut chosen = chosen(&image, name, &options.topics);
         chosen.sort_by_key(|(topic, _)| &topic.name);
         self.response.topics =
             chosen.iter().map(|(topic, _)| summary(&image, topic, &gathered)).collect();
         let topics: Vec<_> = chosen.iter().map(|(topic, _)| topic.id).collect();
-        // The promotion of the others has begun, and can only be completed.
+        // The promotion of topics in any other phase has begun, and can only be completed.
         let copying = chosen.iter().filter(|(_, state)| state.phase == MirrorPhase::Copying);
         let copying: Vec<_> = copying.map(|(topic, _)| &***topic).collect();
         if !copying.is_empty() {
@@ -178,8 +185,8 @@ impl Promotion<'_> {
             self.findings.extend(logs.unread(&copying));
         }
         let names = copying.iter().map(|it| &*it.name).collect();
-        let (with_access, choice) =
-            (self.unstored_access.preview(&image), &options.restored_writes);
+        let with_access = self.unstored_access.preview(&image);
+        let choice = &options.restored_writes;
         let (fences, found) = access::restrictions(&with_access, name, &names, choice, now_ms);
         self.findings.extend(found);
         if options.force {
@@ -224,7 +231,7 @@ impl Promotion<'_> {
         let is_ending = self.options.topics.is_empty();
         let is_open = |image: &Arc<Image>| {
             topics.iter().all(|id| image.mirrored(*id).is_none())
-                && !(is_ending && image.mirror(self.name).is_some_and(|it| it.is_ending))
+                && !(is_ending && image.mirror(self.name).is_some_and(|mirror| mirror.is_ending))
         };
         // An error means that the broker is stopping, and the next supervisor goes on.
         let opened = self.mirrors.node.images.clone().wait_for(is_open).await.map(drop);
@@ -255,8 +262,8 @@ impl Promotion<'_> {
         let later = client.limits(partitions, Limit::HighWatermark).await.unwrap_or_default();
         let mut added: BTreeMap<&str, Option<u64>> = BTreeMap::new();
         for (id, _, wanted) in partitions {
-            let (before, after) =
-                (ends[id].as_ref().ok(), later.get(id).and_then(|it| it.as_ref().ok()));
+            let before = ends[id].as_ref().ok();
+            let after = later.get(id).and_then(|it| it.as_ref().ok());
             let more = before.zip(after).map(|(before, after)| after.saturating_sub(*before));
             let sum = added.entry(&wanted.topic).or_insert(Some(0));
             *sum = sum.zip(more).map(|(sum, more)| sum.saturating_add(more));
@@ -278,7 +285,9 @@ impl SourceLogs {
         };
         let unread = copies.iter().filter(|it| !is_read(it));
         unread
-            .map(|it| Kind::Behind.of_topic(&it.name, "has partitions that were not compared yet"))
+            .map(|topic| {
+                Kind::Behind.of_topic(&topic.name, "has partitions that were not compared yet")
+            })
             .collect()
     }
 }

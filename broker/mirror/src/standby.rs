@@ -61,7 +61,7 @@ struct Definitions {
 }
 
 impl Standby {
-    /// For a broker that is no longer the supervisor.
+    /// Forgets the last readings, because this broker is no longer the supervisor.
     pub(super) fn forget(&self) {
         if let Ok(mut memory) = self.definitions.try_lock() {
             *memory = Definitions::default();
@@ -112,7 +112,8 @@ impl<'a> Scope<'a> {
 /// Why a kind of state is not copied.
 #[derive(Clone, Debug)]
 enum Obstacle {
-    /// It is not offered: a release is too old, or an ACL is missing. That is a warning.
+    /// The source does not offer the state: a release is too old, or an ACL is missing. This is
+    /// only a warning.
     Unavailable(String),
     Failed(String),
 }
@@ -147,7 +148,7 @@ impl From<Failure> for Obstacle {
 trait Definition: Default + Send + Sync {
     const STATE: State;
 
-    /// Brings it up to date.
+    /// Brings this reading up to date.
     fn read(&mut self, round: &mut Round<'_>) -> impl Future<Output = Result<(), Obstacle>> + Send;
 
     /// Whether both readings lead to the same copy.
@@ -164,14 +165,14 @@ struct Round<'a> {
     topics: BTreeSet<Arc<str>>,
     is_adopted: bool,
     findings: Vec<Finding>,
-    /// What may pass, such as an election.
+    /// The failures that may be transient, such as an election.
     failures: Vec<String>,
 }
 
 impl<'a> Round<'a> {
     fn new(mirrors: &'a Mirrors, scope: Scope<'a>, client: &'a mut Client, mode: Mode) -> Self {
-        let (Scope { name, config, topics, is_adopted }, (findings, failures)) =
-            (scope, Default::default());
+        let Scope { name, config, topics, is_adopted } = scope;
+        let (findings, failures) = Default::default();
         Self { mirrors, name, config, client, mode, topics, is_adopted, findings, failures }
     }
 
@@ -180,10 +181,13 @@ impl<'a> Round<'a> {
         Ok(self.client.call_optional(ReadState::new(request)).await?.transpose()?)
     }
 
-    /// Fails unless a majority of the source's brokers give what `memory` has. It is then forgotten, so
-    /// that the next round reads it again.
+    /// Fails unless a majority of the source's brokers give what `memory` has. After such a failure
+    /// `memory` is cleared, so that the next round reads it again.
     async fn confirm<D: Definition>(&mut self, memory: &mut D) -> Result<(), Obstacle> {
-        let (mirrors, name, config, known) = (self.mirrors, self.name, self.config, &*memory);
+        let mirrors = self.mirrors;
+        let name = self.name;
+        let config = self.config;
+        let known = &*memory;
         let has_same = async |mut client: Client| {
             let mut other = D::default();
             let scope = Scope::new(name, config, BTreeSet::new());
@@ -199,7 +203,7 @@ impl<'a> Round<'a> {
         revision.filter(|_| self.mode == Mode::Follow)
     }
 
-    /// Stands for the source in what is copied from it.
+    /// A digest that identifies the source in the state that is copied from it.
     fn origin(&self) -> u64 {
         state_digest(&self.client.cluster.id)
     }
@@ -236,7 +240,7 @@ impl<'a> Round<'a> {
         self.note(State::QueueProgress, outcome);
     }
 
-    /// Its findings, with one for each failure.
+    /// Ends the round. Returns its findings, with one added for each failure.
     fn finish(mut self) -> Vec<Finding> {
         self.findings.extend(self.failures.into_iter().map(|why| Kind::Behind.of_mirror(why)));
         self.findings
@@ -272,7 +276,9 @@ pub(super) async fn follow(
     client: &mut Client,
     part: Part,
 ) -> Result<Vec<Finding>, String> {
-    let (image, state, began) = (mirrors.node.image(), mirrors.state(name), Instant::now());
+    let image = mirrors.node.image();
+    let state = mirrors.state(name);
+    let began = Instant::now();
     let config = image.require_mirror(name).map_err(|failure| failure.message)?.config.clone();
     let copying = image.topics_of_mirror(name).filter(|(_, it)| it.phase == MirrorPhase::Copying);
     let topics = copying.map(|(topic, _)| Arc::clone(&topic.name)).collect();
@@ -337,10 +343,12 @@ pub(super) struct Checked {
 
 pub(super) async fn check(mirrors: &Mirrors, scope: Scope<'_>, client: &mut Client) -> Checked {
     let mut round = Round::new(mirrors, scope, client, Mode::Check);
-    let (mut definitions, mut queues) = (Definitions::default(), queues::Memory::default());
+    let mut definitions = Definitions::default();
+    let mut queues = queues::Memory::default();
     round.copy_definitions(&mut definitions).await;
     round.copy_queues(&mut queues).await;
-    let (catalog, queues) = (definitions.schemas.into_source(), queues.into_source());
+    let catalog = definitions.schemas.into_source();
+    let queues = queues.into_source();
     Checked { findings: round.finish(), catalog, queues }
 }
 

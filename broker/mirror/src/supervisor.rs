@@ -41,7 +41,7 @@ pub(super) struct Report {
     pub(super) verdicts: BTreeMap<&'static str, Verdict>,
     /// When the stored group offsets were read.
     pub(super) offsets_read_at: Option<Instant>,
-    /// The same for the progress of share groups.
+    /// When the stored progress of share groups was read.
     pub(super) queues_read_at: Option<Instant>,
     pub(super) offsets_wait: offsets::Wait,
 }
@@ -102,7 +102,8 @@ enum Task {
 }
 
 async fn repeat(mirrors: &Mirrors, name: &str, origin: &Origin, task: Task) -> Infallible {
-    let (mut client, mut failing_since) = (mirrors.client(name, origin.clone()).paced(), None);
+    let mut client = mirrors.client(name, origin.clone()).paced();
+    let mut failing_since = None;
     // A forced promotion must still report these when the source is gone.
     let mut last = Vec::new();
     let label = match task {
@@ -114,7 +115,8 @@ async fn repeat(mirrors: &Mirrors, name: &str, origin: &Origin, task: Task) -> I
     loop {
         let began = Instant::now();
         let outcome = Box::pin(round(mirrors, name, &mut client, task)).await;
-        let (mut took, state) = (began.elapsed(), mirrors.state(name));
+        let mut took = began.elapsed();
+        let state = mirrors.state(name);
         if matches!(task, Task::Offsets(_)) {
             // Waiting for records costs the source nothing.
             took = took.saturating_sub(lock(&state.report).offsets_wait.took);
@@ -184,7 +186,7 @@ async fn complete_promotions(mirrors: &Mirrors, name: &str, epoch: LeaderEpoch) 
             drop(mirrors.submit(ChangeMirror::Finish { mirror: name.to_owned() }).await);
         } else {
             let promoting: Vec<_> =
-                topics.filter(|(_, it)| it.phase == MirrorPhase::Promoting).collect();
+                topics.filter(|(_, state)| state.phase == MirrorPhase::Promoting).collect();
             if promoting.is_empty() && images.changed().await.is_err() {
                 std::future::pending::<()>().await;
             }

@@ -118,7 +118,8 @@ pub(super) enum Absence {
 }
 
 impl Absence {
-    /// `errors` has what each broker says when it is asked for the topic. Only all of them count.
+    /// `errors` has what each broker says when it is asked for the topic. A verdict needs all
+    /// brokers to agree.
     fn of(errors: &[Option<i16>]) -> Self {
         const UNKNOWN_TOPIC: i16 = 3;
         let all_say = |code| !errors.is_empty() && errors.iter().all(|it| *it == Some(code));
@@ -149,7 +150,8 @@ pub(super) async fn absent(
         responses.push(described.collect::<BTreeMap<_, _>>());
     }
     let explain = |name: &Arc<str>| {
-        let errors = responses.iter().map(|it| it.get(&**name)?.as_ref().err().copied());
+        let errors =
+            responses.iter().map(|response| response.get(&**name)?.as_ref().err().copied());
         (Arc::clone(name), Absence::of(&errors.collect::<Vec<_>>()))
     };
     Ok(names.iter().map(explain).collect())
@@ -198,7 +200,7 @@ fn followed<'a>(
 /// Whether the mirror has promoted a topic of this name, which it then leaves alone.
 pub(super) fn is_promoted(image: &Image, mirror: &str, name: &str) -> bool {
     let state = image.topic(name).and_then(|topic| image.mirror_state(topic.id));
-    state.is_some_and(|it| it.mirror == mirror && it.phase == MirrorPhase::Promoted)
+    state.is_some_and(|state| state.mirror == mirror && state.phase == MirrorPhase::Promoted)
         || image.is_deleted_after_promotion(mirror, name)
 }
 
@@ -210,7 +212,9 @@ pub(super) async fn follow(
     pass: Pass,
 ) -> Result<Vec<Finding>, String> {
     mirrors.node.await_formed(TIMEOUT_MS_MAX).await.map_err(|failure| failure.message)?;
-    let (node, image, cluster) = (&mirrors.node, mirrors.node.image(), Arc::clone(&client.cluster));
+    let node = &mirrors.node;
+    let image = mirrors.node.image();
+    let cluster = Arc::clone(&client.cluster);
     let config = &image.require_mirror(mirror).map_err(|failure| failure.message)?.config;
     let topics = followed(&image, mirror, (&cluster, config), pass);
     let names: Vec<_> = topics.keys().copied().cloned().collect();
@@ -223,7 +227,9 @@ pub(super) async fn follow(
         replication_factor: node.default_replicas(),
         now_ms: node.clock.wall_ms(),
     };
-    let (mut findings, mut changes, mut altered) = (Vec::new(), Vec::new(), BTreeMap::new());
+    let mut findings = Vec::new();
+    let mut changes = Vec::new();
+    let mut altered = BTreeMap::new();
     for (name, source) in topics {
         let Some(configs) = described.remove(&**name) else { continue };
         let id = TopicId(node.tasks.random_id().into_bytes());
@@ -266,7 +272,12 @@ async fn note_epochs(
 ) -> Result<(), String> {
     let image = mirrors.node.image();
     let highest = image.topics_of_mirror(mirror).filter_map(|(topic, _)| {
-        let epochs = cluster.topics.get(&topic.name)?.partitions.iter().map(|it| it.leader_epoch);
+        let epochs = cluster
+            .topics
+            .get(&topic.name)?
+            .partitions
+            .iter()
+            .map(|partition| partition.leader_epoch);
         Some((topic.id, epochs.max()?.try_into().ok()?))
     });
     for some in highest.collect::<Vec<_>>().chunks(NOTED_MAX) {
@@ -303,7 +314,7 @@ async fn confirm_settings(
             let configs = described.get(name)?.as_ref().ok()?;
             mirrored_settings(&mirrors.node.cluster_id, image, name, configs).ok()
         };
-        Ok(altered.iter().all(|(name, it)| given(name).as_ref() == Some(&it.given)))
+        Ok(altered.iter().all(|(name, alteration)| given(name).as_ref() == Some(&alteration.given)))
     };
     client.confirm(&format!("settings of {}", some_of(&names)), has_same).await
 }
@@ -311,7 +322,8 @@ async fn confirm_settings(
 /// Records in the metadata when topics were complete, for later leaders: that an adopted topic has
 /// caught up, and from when on a compacted one may miss tombstones.
 pub(super) async fn note_completeness(mirrors: &Mirrors, mirror: &str) {
-    let (image, now_ms) = (mirrors.node.image(), mirrors.node.clock.wall_ms());
+    let image = mirrors.node.image();
+    let now_ms = mirrors.node.clock.wall_ms();
     let due = image.topics_of_mirror(mirror).filter(|(topic, state)| {
         let interval_ms = topic.config.delete_retention_ms / NOTES_PER_RETENTION;
         let is_old = |ms: i64| ms.saturating_add_unsigned(interval_ms) <= now_ms;

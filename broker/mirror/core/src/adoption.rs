@@ -16,11 +16,11 @@ pub fn older_records(kept: Range<Offset>, source_start: Offset) -> Option<Range<
     Some(kept.start..source_start.min(kept.end)).filter(|it| !it.is_empty())
 }
 
-/// The records that a topic's settings keep, and those of its source do not.
+/// The records that a topic's own settings keep, but its source's settings would delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unkept {
     OlderThanMs(u64),
-    /// Their keys or sizes decide which.
+    /// Any records: their keys or sizes decide which ones.
     Any,
 }
 
@@ -58,7 +58,7 @@ pub struct Promotions {
 pub enum InUse {
     Here,
     Source,
-    /// Neither has promoted the topic, so they may be unrelated.
+    /// Neither cluster has promoted the topic, so the two topics may be unrelated.
     Unknown,
 }
 
@@ -77,7 +77,7 @@ impl Promotions {
 pub enum LastBatch {
     Equal,
     Different,
-    /// It is empty, or one side has deleted it.
+    /// The partition is empty, or one cluster has deleted that batch.
     Uncompared,
 }
 

@@ -109,7 +109,7 @@ pub enum Command {
 }
 
 impl Kind {
-    /// The flag that answers it.
+    /// The waiver with which the operator accepts a finding of this kind.
     fn waiver(self) -> Option<MirrorWaiver> {
         match self {
             Self::OpenCluster => Some(MirrorWaiver::OpenCluster),
@@ -121,7 +121,8 @@ impl Kind {
         }
     }
 
-    /// The way forward that is added to a blocker. The text of the other kinds has one.
+    /// The advice that is added to a blocker. For the other kinds, the finding's text already has
+    /// the advice.
     fn cure(self) -> Option<&'static str> {
         Some(match self {
             Self::OpenCluster => "secure this cluster with `security_dir`, or add --allow-open",
@@ -228,7 +229,7 @@ pub struct Invocation<'a> {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// Those that need an operator come first.
+    /// The blockers, beginning with those that need an operator.
     pub blockers: Vec<String>,
     pub warnings: Vec<String>,
     pub notes: Vec<String>,
@@ -241,8 +242,9 @@ impl Invocation<'_> {
     pub fn judge(self, findings: &[Finding]) -> Verdict {
         let is_chosen = |topic| self.topics.iter().any(|it| wildcard::matches(it, topic));
         let mut findings: Vec<_> = findings.iter().enumerate().collect();
-        findings
-            .retain(|(_, it)| self.topics.is_empty() || it.subject.topic().is_none_or(is_chosen));
+        findings.retain(|(_, finding)| {
+            self.topics.is_empty() || finding.subject.topic().is_none_or(is_chosen)
+        });
         findings.sort_by_key(|(_, it)| (it.kind, &it.text));
         let mut lines: Vec<_> =
             findings.chunk_by(|(_, a), (_, b)| (a.kind, &a.text) == (b.kind, &b.text)).collect();
@@ -250,7 +252,8 @@ impl Invocation<'_> {
         lines.sort_by_key(|alike| (weight(alike[0].1) != Weight::Blocker, alike[0].0));
         let mut verdict = Verdict::default();
         for alike in lines {
-            let (first, subjects) = (alike[0].1, alike.iter().map(|(_, it)| &it.subject));
+            let first = alike[0].1;
+            let subjects = alike.iter().map(|(_, it)| &it.subject);
             let list = match weight(first) {
                 Weight::Note => &mut verdict.notes,
                 Weight::Warning => &mut verdict.warnings,

@@ -25,7 +25,8 @@ pub(crate) struct Writers<'a> {
 }
 
 impl Writers<'_> {
-    /// Whether they need this ACL to produce. The source may restrict those because it is fenced.
+    /// Whether the writers need this ACL to produce. The source may restrict such ACLs because it
+    /// is fenced.
     fn need(&self, rule: &Rule) -> bool {
         self.users.contains(&rule.user)
             && (rule.resource == ResourceKind::TransactionalId || covers(rule, &self.topics))
@@ -49,8 +50,8 @@ pub(super) fn differences(
         .iter()
         .partition(|rule| rule.permission == Permission::Allow && !writers.need(rule));
     let uncopied = plan.skipped.iter().chain(plan.changes.iter().filter(|_| !is_copied));
-    let (restricting, harmless): (Vec<_>, Vec<_>) =
-        uncopied.partition(|it| it.restricted_rule().is_some_and(|it| !writers.need(it)));
+    let (restricting, harmless): (Vec<_>, Vec<_>) = uncopied
+        .partition(|change| change.restricted_rule().is_some_and(|rule| !writers.need(rule)));
     let only_here = "the source lacks these ACLs of this cluster, which stay in effect";
     let not_copied = if is_copied {
         "these differences from the source are not copied, because applications that write here may \
@@ -99,8 +100,9 @@ pub(super) fn restrictions(
         ),
     };
     let is_helped = |user: &&String| {
-        let is_restricted = fences.kept.iter().any(|it| it.user == **user);
-        fences.reverted.iter().any(|it| it.user == **user) || (may_write(user) && !is_restricted)
+        let is_restricted = fences.kept.iter().any(|rule| rule.user == **user);
+        fences.reverted.iter().any(|rule| rule.user == **user)
+            || (may_write(user) && !is_restricted)
     };
     let unknown = some_of(named.iter().filter(|user| !is_helped(user)).map(|user| quote(user)));
     let unknown = (!unknown.is_empty()).then(|| {
@@ -117,7 +119,7 @@ pub(super) fn restrictions(
             || futile.iter().any(|rule| overrides(denial, rule, &covered(rule, topics)))
     };
     let (stopping, denials): (Vec<_>, Vec<_>) =
-        fences.denials.iter().partition(|it| stops_named(it));
+        fences.denials.iter().partition(|rule| stops_named(rule));
     let older = "--restore-writes does not revert these ACLs, because the mirror has not recently copied them";
     let denials = denials.into_iter().map(names::rule);
     [

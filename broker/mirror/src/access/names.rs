@@ -13,8 +13,10 @@ pub(super) fn rule(rule: &Rule) -> String {
     let permission = if rule.permission == Permission::Allow { "allow" } else { "deny" };
     let star = if rule.pattern == Pattern::Prefixed { "*" } else { "" };
     let host = if rule.host == ANY { String::new() } else { format!(" from {}", rule.host) };
-    let (operation, resource) = (rule.operation.name(), rule.resource.name());
-    let (user, name) = (quote(&rule.user), quote(&format!("{}{star}", rule.name)));
+    let operation = rule.operation.name();
+    let resource = rule.resource.name();
+    let user = quote(&rule.user);
+    let name = quote(&format!("{}{star}", rule.name));
     format!("{permission} {user} {operation} {resource} {name}{host}")
 }
 

@@ -39,7 +39,7 @@ impl Check<'_> {
     /// The selected partitions that exist here, in the topics that are chosen.
     fn existing(&self, is_chosen: impl Fn(&Topic) -> bool) -> Partitions {
         let existing = self.partitions.iter().filter_map(|((name, partition), leader, wanted)| {
-            let topic = self.image.topic(name).filter(|it| is_chosen(it))?;
+            let topic = self.image.topic(name).filter(|topic| is_chosen(topic))?;
             let id = TopicPartition { topic_id: topic.id, partition: *partition };
             topic.partition(*partition).map(|_| (id, *leader, wanted.clone()))
         });
@@ -47,11 +47,12 @@ impl Check<'_> {
     }
 
     pub(super) async fn inspect_adopted(&mut self) -> Result<(), String> {
-        let (node, image) = (&self.mirrors.node, Arc::clone(&self.image));
+        let node = &self.mirrors.node;
+        let image = Arc::clone(&self.image);
         let is_adopted = |topic: &Topic| image.mirrored(topic.id).is_none();
         // A replacement saves only the records from the first difference on.
         let is_replaced =
-            |it: &Topic| self.request.is_fail_back && first_halted(&image, it).is_some();
+            |topic: &Topic| self.request.is_fail_back && first_halted(&image, topic).is_some();
         self.inspect_older(self.existing(|it| is_adopted(it) || is_replaced(it))).await?;
         let adopted = self.existing(is_adopted);
         let latest: Vec<_> =
@@ -94,7 +95,8 @@ impl Check<'_> {
 
     /// Finds the records that these partitions lose, because the source has deleted them or its settings will.
     async fn inspect_older(&mut self, mut partitions: Partitions) -> Result<(), String> {
-        let (node, isolation) = (&self.mirrors.node, Isolation::ReadUncommitted);
+        let node = &self.mirrors.node;
+        let isolation = Isolation::ReadUncommitted;
         let source_starts = self.client.limits(&partitions, Limit::Start).await?;
         partitions.retain(|(id, ..)| {
             source_starts[id] != Ok(0) || self.unkept.contains_key(&id.topic_id)
@@ -132,7 +134,8 @@ impl Check<'_> {
             let unkept_end = if unkept { *retained_by_source.get(id).unwrap_or(end) } else { 0 };
             if let Some(older) = older_records(*first..*end, unkept_end.max(*source_start)) {
                 *counts.entry(topic).or_default() += older.end - older.start;
-                let (topic, partition) = (topic.to_string(), *partition);
+                let topic = topic.to_string();
+                let partition = *partition;
                 let older = OlderRecords { topic, partition, start: older.start, end: older.end };
                 self.response.older_records.push(older);
             }
@@ -194,7 +197,8 @@ async fn local_offsets(
     queries: &[ListOffsetsPartition],
     isolation: Isolation,
 ) -> BTreeMap<TopicPartition, Offset> {
-    let (image, mut led) = (node.image(), BTreeMap::<BrokerId, Vec<_>>::new());
+    let image = node.image();
+    let mut led = BTreeMap::<BrokerId, Vec<_>>::new();
     for query in queries {
         if let Some(leader) = image.partition(query.partition).and_then(|it| it.leader) {
             led.entry(leader).or_default().push(query.clone());
@@ -210,7 +214,7 @@ async fn local_offsets(
             let response = node.control.peers().ask(leader, &request, LEADER_TIMEOUT).await;
             let listed = some.iter().zip(response.into_iter().flat_map(|(it, _)| it.partitions));
             offsets.extend(
-                listed.filter_map(|(it, listed)| Some((it.partition, listed.ok()?.offset))),
+                listed.filter_map(|(asked, listed)| Some((asked.partition, listed.ok()?.offset))),
             );
         }
     }
@@ -237,7 +241,8 @@ async fn own_offset(
 }
 
 async fn last_batch(mirrors: &Mirrors, id: TopicPartition, end: Offset) -> Option<BatchHeader> {
-    let (node, offset) = (&mirrors.node, end - 1);
+    let node = &mirrors.node;
+    let offset = end - 1;
     let leader = node.image().partition(id)?.leader?;
     if leader == node.id {
         let view = node.partitions.get(id)?;

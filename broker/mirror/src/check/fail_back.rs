@@ -22,7 +22,8 @@ use crate::{
 
 type Promoted = BTreeMap<String, PromotedTopic>;
 
-/// By topic. It is empty if the source is Kafka or an earlier release.
+/// The source's promotions, by topic. The result is empty if the source is Kafka or an earlier
+/// release.
 pub(crate) async fn promoted_at_source(client: &mut Client) -> Result<Promoted, String> {
     match client.call_optional(ReadState::new(StateRequest::Promotions)).await? {
         Some(Ok(StateResponse::Promotions(promoted))) => {
@@ -39,7 +40,8 @@ impl Check<'_> {
     /// Makes an adoption copy access if the mirror that it reverses did. Breaks if a fail-back has nothing
     /// to reverse.
     pub(super) async fn inspect_promotions(&mut self) -> Result<ControlFlow<()>, String> {
-        let (cluster, own_id) = (Arc::clone(&self.client.cluster), &self.mirrors.node.cluster_id);
+        let cluster = Arc::clone(&self.client.cluster);
+        let own_id = &self.mirrors.node.cluster_id;
         let mut promoted = promoted_at_source(&mut self.client).await?;
         if promoted.values().any(|it| it.source == *own_id) {
             promoted.retain(|_, it| it.source == *own_id);
@@ -56,10 +58,14 @@ impl Check<'_> {
         {
             return Ok(ControlFlow::Break(()));
         }
-        let copied_access =
-            |name: &Arc<str>| promoted.get(&**name).is_some_and(|it| it.copied_access);
+        let copied_access = |name: &Arc<str>| {
+            promoted.get(&**name).is_some_and(|promotion| promotion.copied_access)
+        };
         let inherits = selected.iter().any(copied_access)
-            || self.image.mirror(self.request.name).is_some_and(|it| it.config.copies_access);
+            || self
+                .image
+                .mirror(self.request.name)
+                .is_some_and(|mirror| mirror.config.copies_access);
         if inherits && !std::mem::replace(&mut self.request.config.copies_access, true) {
             let text = "the mirror also copies ACLs, quotas and users";
             self.findings.push(Kind::Information.of_mirror(text));
@@ -72,7 +78,8 @@ impl Check<'_> {
         selected: &[Arc<str>],
         promoted: &Promoted,
     ) -> Result<ControlFlow<()>, String> {
-        let (image, mirror) = (Arc::clone(&self.image), self.request.name);
+        let image = Arc::clone(&self.image);
+        let mirror = self.request.name;
         let has_promoted = selected.iter().any(|name| promoted.contains_key(&**name));
         // An operator who knows better has adopted topics.
         let has_adopted = image.topics_of_mirror(mirror).any(|(it, _)| image.is_adopted(it.id));
@@ -89,8 +96,9 @@ impl Check<'_> {
             |name: &&Arc<str>| image.topic(name).is_none() && !promoted.contains_key(&***name);
         let text = "exists only at the source, and is copied too; add --exclude if an earlier mirror left it out";
         self.findings
-            .extend(selected.iter().filter(is_new).map(|it| Kind::Caveat.of_topic(it, text)));
-        let (mut used_here, mut unrelated) = (Vec::new(), Vec::new());
+            .extend(selected.iter().filter(is_new).map(|topic| Kind::Caveat.of_topic(topic, text)));
+        let mut used_here = Vec::new();
+        let mut unrelated = Vec::new();
         let existing = selected.iter().filter_map(|name| image.topic(name));
         for topic in existing.filter(|it| image.mirrored(it.id).is_none()) {
             let here = image.promotion(topic.id).filter(|it| it.source == self.client.cluster.id);
@@ -123,7 +131,8 @@ impl Check<'_> {
 
     /// Whether the source's logs still end where they did when these topics were promoted here.
     async fn is_left_as_promoted(&mut self, names: &[Arc<str>]) -> Result<bool, String> {
-        let (image, cluster) = (Arc::clone(&self.image), Arc::clone(&self.client.cluster));
+        let image = Arc::clone(&self.image);
+        let cluster = Arc::clone(&self.client.cluster);
         let mut partitions = Vec::new();
         for topic in names.iter().filter_map(|name| image.topic(name)) {
             let source = &cluster.topics[&topic.name];

@@ -1,7 +1,8 @@
 //! Finds the groups that an adoption would move back, because they have stayed in this cluster.
 //!
-//! Invariant: offsets are compared only in a partition whose log the source continues. In another, the same offset is
-//! another record, so advice to move the group there would make it skip records.
+//! Invariant: offsets are compared only in a partition whose log the source continues. In any other
+//! partition, the same offset is another record, so advice to move the group there would make it
+//! skip records.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -57,7 +58,7 @@ impl Check<'_> {
         let idle: BTreeMap<_, _> = idle.map(|queue| (&queue.group, queue)).collect();
         let source_topics = self.client.cluster.topics.iter();
         let names: BTreeMap<_, _> =
-            source_topics.filter_map(|(name, it)| Some((it.id?, name))).collect();
+            source_topics.filter_map(|(name, topic)| Some((topic.id?, name))).collect();
         for queue in queue_store::export_all(self.mirrors).await.map_err(unknown)? {
             let Some(theirs) = idle.get(&queue.group) else { continue };
             let ours = frontiers(&queue);
@@ -92,13 +93,15 @@ fn frontiers(queue: &GroupQueues) -> Offsets {
 
 /// A group's offsets in this cluster.
 async fn committed(mirrors: &Mirrors, group: &str) -> Result<Offsets, Failure> {
-    let (node, group) = (&mirrors.node, group.to_owned());
+    let node = &mirrors.node;
+    let group = group.to_owned();
     let leaderless = || Failure::new(ErrorCode::NotCoordinator, "a group has no coordinator");
     let (coordinator, _) = supervisor(&node.image(), &group).ok_or_else(leaderless)?;
     if coordinator == node.id {
         let partition = partition_of_group(&node.image(), &group)?;
         let reading = mirrors.coordinators.groups.visit(partition, move |machine| {
-            let offsets = machine.state().group(&group).into_iter().flat_map(|it| &it.offsets);
+            let offsets =
+                machine.state().group(&group).into_iter().flat_map(|group| &group.offsets);
             offsets.map(|(id, committed)| (*id, committed.value.offset)).collect()
         });
         return reading.await;

@@ -27,7 +27,8 @@ impl Check<'_> {
         offsets: &Reading<Key>,
         queues: &[GroupQueues],
     ) -> Result<(), String> {
-        let (image, mirror) = (Arc::clone(&self.image), self.request.name);
+        let image = Arc::clone(&self.image);
+        let mirror = self.request.name;
         let is_predicted = |it: &Topic| self.topics.get(&it.name).is_some_and(|it| it.is_stopped);
         let predicted = image.topics().filter(|it| is_predicted(it));
         let halted = image.topics_of_mirror(mirror).map(|(topic, _)| topic);
@@ -56,7 +57,7 @@ impl Check<'_> {
             for id in ids {
                 if replaced
                     .get(&id.topic_id)
-                    .is_some_and(|it| !theirs.contains(&(&it.name, id.partition)))
+                    .is_some_and(|topic| !theirs.contains(&(&topic.name, id.partition)))
                 {
                     lost.entry(id.topic_id).or_default().insert(quote(group));
                 }

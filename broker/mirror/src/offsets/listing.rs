@@ -28,7 +28,8 @@ pub(crate) async fn serve(
     mirrors: &Mirrors,
     request: ListMirrorOffsetsRequest,
 ) -> Result<ListMirrorOffsetsResponse, Failure> {
-    let (image, mut response) = (mirrors.node.image(), ListMirrorOffsetsResponse::default());
+    let mut response = ListMirrorOffsetsResponse::default();
+    let image = mirrors.node.image();
     response.is_below = !request.below.is_empty();
     if !response.is_below {
         image.require_mirror(&request.name)?;
@@ -36,11 +37,13 @@ pub(crate) async fn serve(
     let ListMirrorOffsetsRequest { name, after, below, .. } = request;
     let bounds = Arc::new(BTreeMap::from_iter(below));
     for partition in led(&mirrors.node, GROUPS) {
-        let (image, name, after, bounds) =
-            (image.clone(), name.clone(), after.clone(), bounds.clone());
+        let image = image.clone();
+        let name = name.clone();
+        let after = after.clone();
+        let bounds = bounds.clone();
         let page = mirrors.coordinators.groups.visit(partition, move |machine| {
             let since_ms = |topic| {
-                let state = image.mirrored(topic).filter(|it| it.mirror == name)?;
+                let state = image.mirrored(topic).filter(|state| state.mirror == name)?;
                 (state.phase == MirrorPhase::Copying).then_some(state.since_ms)
             };
             let after = after.as_ref().map(|(group, id)| (group.as_str(), *id));
@@ -78,7 +81,8 @@ pub(crate) async fn below(
     name: &str,
     bounds: &BTreeMap<TopicPartition, Offset>,
 ) -> Result<Offsets, Failure> {
-    let (bounds, mut offsets) = (Vec::from_iter(bounds.clone()), Offsets::new());
+    let bounds = Vec::from_iter(bounds.clone());
+    let mut offsets = Offsets::new();
     for some in bounds.chunks(REQUEST_PARTITIONS_MAX) {
         let mut request = ListMirrorOffsetsRequest::new(name.to_owned(), None);
         request.below = some.to_vec();
@@ -97,7 +101,8 @@ async fn ask_coordinators(
 ) -> Result<Offsets, Failure> {
     let node = &mirrors.node;
     let ask = async |broker: BrokerId| {
-        let (mut found, mut request) = (Vec::new(), first.clone());
+        let mut found = Vec::new();
+        let mut request = first.clone();
         loop {
             let page = if broker == node.id {
                 serve(mirrors, request.clone()).await
@@ -116,8 +121,12 @@ async fn ask_coordinators(
         }
     };
     let leaders = || {
-        let partitions = node.image().topic(GROUPS).map_or_default(|it| it.partitions.clone());
-        partitions.iter().map(|it| (it.leader, it.leader_epoch)).collect::<Vec<_>>()
+        let partitions =
+            node.image().topic(GROUPS).map_or_default(|topic| topic.partitions.clone());
+        partitions
+            .iter()
+            .map(|partition| (partition.leader, partition.leader_epoch))
+            .collect::<Vec<_>>()
     };
     let before = leaders();
     let brokers: BTreeSet<_> = before.iter().filter_map(|(leader, _)| *leader).collect();

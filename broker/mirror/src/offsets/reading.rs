@@ -30,7 +30,7 @@ pub(super) type Keys<'a, K> = BTreeMap<&'a str, BTreeMap<u32, &'a K>>;
 pub(crate) struct Reading<K> {
     pub(super) number: u64,
     pub(crate) groups: BTreeMap<String, Vec<(K, GroupOffset)>>,
-    /// Those that have members at the source.
+    /// The groups that have members at the source.
     pub(crate) active: BTreeSet<String>,
     /// What keeps offsets from being copied.
     pub(crate) problems: Vec<Finding>,
@@ -109,7 +109,7 @@ impl<K: Clone> Reading<K> {
             return Ok(0);
         }
         let has_long_metadata =
-            offsets.iter().any(|(_, it)| it.metadata.len() > OFFSET_METADATA_BYTES_MAX);
+            offsets.iter().any(|(_, offset)| offset.metadata.len() > OFFSET_METADATA_BYTES_MAX);
         if !(1..=GROUP_NAME_BYTES_MAX).contains(&group.name.len()) || has_long_metadata {
             return Err(Unread::TooLong);
         }
@@ -130,7 +130,7 @@ pub(super) fn capped(
     progress: &BTreeMap<TopicPartition, CopyProgress>,
 ) -> Commits {
     let cap = |(partition, one): (TopicPartition, GroupOffset)| {
-        let progress = progress.get(&partition).filter(|it| it.is_following)?;
+        let progress = progress.get(&partition).filter(|progress| progress.is_following)?;
         let offset = one.offset?.min(progress.high_watermark);
         Some(OffsetToCommit { partition, offset, leader_epoch: None, metadata: one.metadata })
     };

@@ -50,7 +50,7 @@ pub(crate) struct Wait {
     /// The duration of the last wait.
     pub(crate) took: Duration,
     pub(crate) warning: Option<String>,
-    /// The first offsets of transactions that have outlasted a wait, and get no other.
+    /// The first offsets of transactions that have outlasted a wait, and are not waited for again.
     overdue: BTreeMap<TopicPartition, Offset>,
 }
 

@@ -41,7 +41,9 @@ impl Promotion<'_> {
         client: &mut Client,
         epoch: LeaderEpoch,
     ) -> Result<SourceLogs, String> {
-        let (mirrors, name, config) = (self.mirrors, self.name, self.config);
+        let mirrors = self.mirrors;
+        let name = self.name;
+        let config = self.config;
         client.refresh().await?;
         let is_adopted = self.is_adopted(client).await?;
         if !is_adopted {
@@ -49,13 +51,14 @@ impl Promotion<'_> {
             self.waivers.push(MirrorWaiver::LocalAccess);
         }
         Box::pin(self.follow(client, is_adopted)).await?;
-        let (image, cluster) = (mirrors.node.image(), Arc::clone(&client.cluster));
+        let image = mirrors.node.image();
+        let cluster = Arc::clone(&client.cluster);
         let absent = topics::absent(client, &image, name).await?;
         self.findings.extend(topics::describe_absent(&absent, name));
         self.findings.extend(findings::halted(&image, name));
         let mut chosen = chosen(&image, name, &self.options.topics);
-        chosen.retain(|(it, state)| {
-            state.phase == MirrorPhase::Copying && !absent.contains_key(&it.name)
+        chosen.retain(|(topic, state)| {
+            state.phase == MirrorPhase::Copying && !absent.contains_key(&topic.name)
         });
         for (topic, state) in &chosen {
             let partitions = source_of(&cluster, topic, state).map(|it| it.partitions.len());
@@ -64,8 +67,10 @@ impl Promotion<'_> {
         let topics = chosen.iter().map(|(topic, _)| Arc::clone(&topic.name)).collect();
         let partitions = copied_partitions(&image, &cluster, chosen);
         let (ends, reading, gathered) = Box::pin(self.compare(client, &partitions)).await?;
-        // After the records, whose schemas were registered before them.
-        let (scope, verdict) = (Scope { name, config, topics, is_adopted }, self.verdict());
+        // Schemas are copied after the records, because a record's schema is registered before the
+        // record is written.
+        let scope = Scope { name, config, topics, is_adopted };
+        let verdict = self.verdict();
         if self.options.dry_run || verdict.needs_operator {
             self.findings.extend(Box::pin(standby::preview(mirrors, scope, client)).await);
         } else if !verdict.is_blocked() {
@@ -85,7 +90,8 @@ impl Promotion<'_> {
     /// Whether this cluster has served the topics before, so that it may have rights that the source has
     /// revoked since. A `resync` erases that here, but not the source's promotion.
     async fn is_adopted(&self, client: &mut Client) -> Result<bool, String> {
-        let (image, own_id) = (self.mirrors.node.image(), &self.mirrors.node.cluster_id);
+        let image = self.mirrors.node.image();
+        let own_id = &self.mirrors.node.cluster_id;
         let copies: Vec<_> = image.topics_of_mirror(self.name).map(|(topic, _)| topic).collect();
         if self.options.is_fail_back || copies.iter().any(|it| image.is_adopted(it.id)) {
             return Ok(true);
@@ -96,7 +102,9 @@ impl Promotion<'_> {
 
     /// Copies topics, settings and ACLs once more.
     async fn follow(&mut self, client: &mut Client, is_adopted: bool) -> Result<(), String> {
-        let (mirrors, mirror, config) = (self.mirrors, self.name, self.config);
+        let mirrors = self.mirrors;
+        let mirror = self.name;
+        let config = self.config;
         let pass = if self.options.dry_run { Pass::Preview } else { Pass::Follow };
         self.findings.extend(topics::follow(mirrors, mirror, client, pass).await?);
         let image = mirrors.node.image();
@@ -119,7 +127,9 @@ impl Promotion<'_> {
         client: &mut Client,
         partitions: &Partitions,
     ) -> Result<(Ends, Reading<TopicPartition>, Gathered), String> {
-        let (mirrors, name, groups) = (self.mirrors, self.name, &self.config.groups);
+        let mirrors = self.mirrors;
+        let name = self.name;
+        let groups = &self.config.groups;
         let cluster = Arc::clone(&client.cluster);
         let starts = client.limits(partitions, Limit::Start).await?;
         let ends = client.limits(partitions, Limit::HighWatermark).await?;
@@ -131,7 +141,8 @@ impl Promotion<'_> {
         let mut reading = offsets::read(mirrors, client, partitions, groups, true).await?;
         let later = client.limits(partitions, Limit::HighWatermark).await?;
         let wanted = partitions.iter().map(|(.., wanted)| wanted).collect();
-        let (origin, former) = (&client.origin, &client.seen_addresses());
+        let origin = &client.origin;
+        let former = &client.seen_addresses();
         let assumed = Assumed { origin, cluster: &cluster, partitions: wanted, former };
         let outdated = assumed.confirm(&mirrors.node).await.err();
         self.findings.extend(outdated.map(|why| Kind::Unavailable.of_mirror(why)));
@@ -197,7 +208,7 @@ fn undrained(
     };
     let mut findings: Vec<_> = partitions.iter().filter_map(obstacle).collect();
     if !findings.is_empty() {
-        // One of them may be the cause.
+        // A problem that a leader has reported may be the cause.
         let problems = gathered.problems.iter().map(|it| format!("the mirror has a problem: {it}"));
         findings.extend(problems.map(|text| Kind::Caveat.of_mirror(text)));
     }
@@ -207,7 +218,8 @@ fn undrained(
 /// Names the partitions that begin later than the source's, as adopted ones can.
 fn shorter(partitions: &Partitions, starts: &Ends, gathered: &Gathered) -> Option<Finding> {
     let describe = |(id, _, wanted): &(TopicPartition, i32, Wanted)| {
-        let (theirs, ours) = (*starts[id].as_ref().ok()?, gathered.partitions.get(id)?.log_start?);
+        let theirs = *starts[id].as_ref().ok()?;
+        let ours = gathered.partitions.get(id)?.log_start?;
         (theirs < ours).then(|| format!("{}/{} below offset {ours}", wanted.topic, id.partition))
     };
     let names: Vec<_> = partitions.iter().filter_map(describe).collect();

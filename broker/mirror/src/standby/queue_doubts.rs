@@ -34,24 +34,27 @@ pub(super) async fn report(
     if source.states.is_empty() {
         return;
     }
-    let (progress, mut findings) = (gather(round.mirrors, round.name).await.partitions, Vec::new());
+    let progress = gather(round.mirrors, round.name).await.partitions;
+    let mut findings = Vec::new();
     let is_final = round.mode.is_final();
     for theirs in &source.groups {
         let Some(states) = source.states.get(&theirs.group) else { continue };
         let ours = group_in(here, &theirs.group);
         for (source_id, copy) in theirs.topics.iter().filter_map(|(id, _)| copies.get_key_value(id))
         {
-            let ours: BTreeMap<_, _> =
-                progress_in(ours, copy.topic.id).map(|it| (it.partition, it)).collect();
+            let ours: BTreeMap<_, _> = progress_in(ours, copy.topic.id)
+                .map(|summary| (summary.partition, summary))
+                .collect();
             for partition in 0..copy.topic.partition_count() {
                 let id = TopicPartition { topic_id: copy.topic.id, partition };
                 let state = states.get(&TopicPartition { topic_id: *source_id, partition });
-                let (state, ours) = (state.copied().unwrap_or_default(), ours.get(&partition));
+                let state = state.copied().unwrap_or_default();
+                let ours = ours.get(&partition);
                 // While the workers run, the start offset trails them all the time.
                 let log = progress.get(&id).filter(|_| is_final || state.start.is_none());
                 let state = state.or_copied(ours.and_then(|it| it.frontier));
                 let doubt =
-                    log.and_then(|it| state.doubt(it.log_start.unwrap_or(0)..it.high_watermark));
+                    log.and_then(|log| state.doubt(log.log_start.unwrap_or(0)..log.high_watermark));
                 // An operator or a worker has set the group's progress on the copy.
                 let is_chosen_here = matches!(
                     ours.and_then(|it| it.origin),
@@ -74,7 +77,8 @@ pub(super) async fn report(
 }
 
 fn describe(group: &str, topic: &str, partition: u32, Doubt { jobs, finished }: &Doubt) -> Finding {
-    let (start, count) = (jobs.start, jobs.end - jobs.start);
+    let start = jobs.start;
+    let count = jobs.end - jobs.start;
     let known = match finished {
         Some(finished) => format!(
             "Kafka has finished {finished} of them, but does not tell which; if those are the first, \

@@ -29,7 +29,8 @@ pub(super) struct SourceQueues {
     pub(super) groups: Vec<GroupQueues>,
     /// The topics with progress of groups that the source's user may not describe.
     pub(super) hidden_topics: BTreeSet<TopicId>,
-    /// Such groups of Kafka, whose topics are unknown.
+    /// The groups of a Kafka source that the source's user may not describe. Their topics are
+    /// unknown.
     pub(super) hidden_groups: BTreeSet<String>,
     /// What Kafka has told of each group, by the source's partitions.
     pub(super) states: BTreeMap<String, BTreeMap<TopicPartition, ShareState>>,
@@ -39,7 +40,8 @@ impl SourceQueues {
     pub(super) async fn update(&mut self, round: &mut Round<'_>) -> Result<(), Obstacle> {
         match round.ask(StateRequest::Queues { known: round.known(self.revision) }).await? {
             Some(StateResponse::Queues { revision, groups, hidden }) => {
-                let (revision, hidden_topics) = (Some(revision), hidden.into_iter().collect());
+                let revision = Some(revision);
+                let hidden_topics = hidden.into_iter().collect();
                 *self = Self { revision, groups, hidden_topics, ..Self::default() };
             }
             Some(StateResponse::Unchanged) => {}
@@ -65,7 +67,7 @@ impl SourceQueues {
             let mut listed = round.client.call(broker, ListGroups).await?;
             listed.retain(|it| it.protocol_type == SHARE && round.config.groups.includes(&it.name));
             let has_members: BTreeMap<_, _> =
-                listed.into_iter().map(|it| (it.name, it.has_members)).collect();
+                listed.into_iter().map(|group| (group.name, group.has_members)).collect();
             let names: Vec<_> = has_members.keys().cloned().collect();
             if !has_request && !names.is_empty() {
                 return Err(Obstacle::Unavailable(format!(
@@ -83,12 +85,14 @@ impl SourceQueues {
                     read.add(group, starts, has_members, &earlier_ends)?;
                 }
                 for (group, configs) in round.client.call_any(GroupConfigs::new(some)).await? {
-                    let letters =
-                        configs.into_iter().flatten().find(|it| it.name == DEAD_LETTER_TOPIC);
+                    let letters = configs
+                        .into_iter()
+                        .flatten()
+                        .find(|config| config.name == DEAD_LETTER_TOPIC);
                     if let Some(one) = read.groups[first..].iter_mut().find(|it| it.group == group)
                     {
                         one.dead_letter_topic =
-                            letters.and_then(|it| it.value).filter(|it| !it.is_empty());
+                            letters.and_then(|config| config.value).filter(|name| !name.is_empty());
                     }
                 }
             }
@@ -114,13 +118,13 @@ impl SourceQueues {
                 return Err(format!("{} for share group {}", error_name(code), quote(&group)));
             }
         };
-        let (mut one, states) =
-            (GroupQueues::default(), self.states.entry(group.clone()).or_default());
+        let mut one = GroupQueues::default();
+        let states = self.states.entry(group.clone()).or_default();
         (one.group, one.has_members) = (group, has_members);
         for (topic_id, partitions) in starts {
             let summaries = partitions.into_iter().map(|(partition, state)| {
-                let (id, mut summary) =
-                    (TopicPartition { topic_id, partition }, QueueSummary::default());
+                let id = TopicPartition { topic_id, partition };
+                let mut summary = QueueSummary::default();
                 states.insert(id, state);
                 summary.partition = partition;
                 summary.frontier =
@@ -146,7 +150,7 @@ impl SourceQueues {
             for (source_id, summaries) in &mut theirs.topics {
                 let Some(copy) = copies(*source_id) else { continue };
                 let mut listed: BTreeMap<_, _> =
-                    summaries.iter().map(|it| (it.partition, *it)).collect();
+                    summaries.iter().map(|summary| (summary.partition, *summary)).collect();
                 for kept in progress_in(ours, copy) {
                     let id = TopicPartition { topic_id: *source_id, partition: kept.partition };
                     let state = states.get(&id).copied().unwrap_or_default();
@@ -196,11 +200,12 @@ pub(super) fn progress_in(
 async fn copied_ends(round: &mut Round<'_>) -> BTreeMap<TopicPartition, Offset> {
     let progress = gather(round.mirrors, round.name).await.partitions;
     let image = round.mirrors.node.image();
-    let ends = progress.into_iter().filter(|(_, it)| it.is_following).filter_map(|(id, it)| {
-        let (topic, state) = image.topic_by_id(id.topic_id).zip(image.mirrored(id.topic_id))?;
-        let topic_id = source_of(&round.client.cluster, topic, state)?.id?;
-        Some((TopicPartition { topic_id, ..id }, it.high_watermark))
-    });
+    let ends =
+        progress.into_iter().filter(|(_, copy)| copy.is_following).filter_map(|(id, copy)| {
+            let (topic, state) = image.topic_by_id(id.topic_id).zip(image.mirrored(id.topic_id))?;
+            let topic_id = source_of(&round.client.cluster, topic, state)?.id?;
+            Some((TopicPartition { topic_id, ..id }, copy.high_watermark))
+        });
     ends.collect()
 }
 
@@ -211,7 +216,8 @@ pub(super) async fn read_pages(
     group: &str,
     partition: TopicPartition,
 ) -> Result<Option<(QueueSummary, Vec<QueuePage>)>, Obstacle> {
-    let (mut read, mut from) = (None::<(QueueSummary, Vec<QueuePage>)>, 0);
+    let mut read = None::<(QueueSummary, Vec<QueuePage>)>;
+    let mut from = 0;
     loop {
         let request = StateRequest::Queue { group: group.to_owned(), partition, from };
         let Some(StateResponse::Queue(queue)) = round.ask(request).await? else {

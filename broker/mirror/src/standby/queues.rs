@@ -100,7 +100,7 @@ fn redriven(group: Option<&GroupQueues>, topic_id: TopicId, summary: &QueueSumma
         .redriven
         .map(|end| 0..end)
         .into_iter()
-        .chain(later.flat_map(|(_, it)| it.ranges()))
+        .chain(later.flat_map(|(_, offsets)| offsets.ranges()))
         .collect()
 }
 
@@ -112,7 +112,8 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     }
     let here = queue_store::export_all(round.mirrors).await?;
     memory.is_unused = memory.source.groups.is_empty() && here.is_empty();
-    let (image, cluster) = (round.mirrors.node.image(), Arc::clone(&round.client.cluster));
+    let image = round.mirrors.node.image();
+    let cluster = Arc::clone(&round.client.cluster);
     let mut copies = BTreeMap::new();
     for (topic, state) in image.topics_of_mirror(round.name) {
         let id = source_of(&cluster, topic, state).and_then(|it| it.id);
@@ -132,15 +133,18 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     }
     groups.retain(|group, _| round.config.groups.includes(group));
 
-    let (mut batch, mut pages, mut own, mut active) = (Vec::new(), 0, Vec::new(), Vec::new());
+    let mut batch = Vec::new();
+    let mut pages = 0;
+    let mut own = Vec::new();
+    let mut active = Vec::new();
     for (group, (theirs, ours)) in groups {
         let mut update = Update::plan(group, theirs, ours, &copies, &source.hidden_topics);
         if !update.removed.is_empty() && theirs.is_none() && source.may_hide(round, group).await? {
             update.removed.clear();
         }
         own.extend(update.has_own_progress.then(|| quote(group)));
-        let is_active = |it: &GroupQueues| {
-            it.has_members && it.topics.iter().any(|(id, _)| copies.contains_key(id))
+        let is_active = |group: &GroupQueues| {
+            group.has_members && group.topics.iter().any(|(id, _)| copies.contains_key(id))
         };
         active.extend(theirs.is_some_and(is_active).then(|| quote(group)));
         if let Some(theirs) = theirs.filter(|_| round.mode.is_final()) {
@@ -195,8 +199,9 @@ fn report_read_only_letters(
     queues: &GroupQueues,
     promoted: &BTreeMap<TopicId, Copied<'_>>,
 ) {
-    let stays =
-        |it: &&String| is_copying(image, round.name, it) && !round.topics.contains(it.as_str());
+    let stays = |topic: &&String| {
+        is_copying(image, round.name, topic) && !round.topics.contains(topic.as_str())
+    };
     if let Some(topic) = queues.dead_letter_topic.as_ref().filter(stays)
         && queues.topics.iter().any(|(id, _)| promoted.contains_key(id))
     {
@@ -209,7 +214,7 @@ fn report_read_only_letters(
 
 fn report_hidden(round: &mut Round<'_>, source: &SourceQueues) {
     let is_hidden = |name: &&Arc<str>| {
-        let id = round.client.cluster.topics.get(*name).and_then(|it| it.id);
+        let id = round.client.cluster.topics.get(*name).and_then(|topic| topic.id);
         id.is_some_and(|id| source.hidden_topics.contains(&id))
     };
     let cure = format!(
@@ -221,7 +226,7 @@ fn report_hidden(round: &mut Round<'_>, source: &SourceQueues) {
     let kind = if round.config.groups.is_empty() { Kind::RightMissing } else { Kind::Caveat };
     let text = format!("not copying the queue progress of some groups; {cure}");
     let mut findings: Vec<_> =
-        round.topics.iter().filter(is_hidden).map(|it| kind.of_topic(it, &*text)).collect();
+        round.topics.iter().filter(is_hidden).map(|topic| kind.of_topic(topic, &*text)).collect();
     if !source.hidden_groups.is_empty() {
         let groups = some_of(source.hidden_groups.iter().map(|it| quote(it)));
         let text = format!("not copying the queue progress of {groups}; {cure}");
@@ -244,21 +249,28 @@ impl Update {
         ) -> BTreeMap<TopicId, BTreeMap<u32, QueueSummary>> {
             let topics = queues.into_iter().flat_map(|it| &it.topics);
             topics
-                .map(|(id, all)| (*id, all.iter().map(|it| (it.partition, *it)).collect()))
+                .map(|(id, all)| {
+                    (*id, all.iter().map(|summary| (summary.partition, *summary)).collect())
+                })
                 .collect()
         }
         let dead_letter_topic = theirs.and_then(|it| it.dead_letter_topic.clone());
         let mut update = Self { group: group.to_owned(), dead_letter_topic, ..Self::default() };
-        let (their_group, our_group) = (theirs, ours);
+        let their_group = theirs;
+        let our_group = ours;
         let has_members = ours.is_some_and(|it| it.has_members);
-        let (is_listed, theirs, ours, none) =
-            (theirs.is_some(), by_topic(theirs), by_topic(ours), BTreeMap::new());
+        let is_listed = theirs.is_some();
+        let theirs = by_topic(theirs);
+        let ours = by_topic(ours);
+        let none = BTreeMap::new();
         for (source_id, Copied { topic, state }) in copies {
-            let (theirs, ours) = (theirs.get(source_id), ours.get(&topic.id));
+            let theirs = theirs.get(source_id);
+            let ours = ours.get(&topic.id);
             if theirs.is_none() && (ours.is_none() || !is_listed && hidden.contains(source_id)) {
                 continue;
             }
-            let (theirs, ours) = (theirs.unwrap_or(&none), ours.unwrap_or(&none));
+            let theirs = theirs.unwrap_or(&none);
+            let ours = ours.unwrap_or(&none);
             let has_started = theirs.values().any(|it| it.frontier.is_some());
             for partition in 0..topic.partition_count() {
                 let id = TopicPartition { topic_id: topic.id, partition };
@@ -267,7 +279,8 @@ impl Update {
                     summary.partition = partition;
                     summary
                 };
-                let (mut summary, ours) = (of(theirs), of(ours));
+                let mut summary = of(theirs);
+                let ours = of(ours);
                 let known = redriven(our_group, topic.id, &ours);
                 let letters = redriven(their_group, *source_id, &summary);
                 update.redriven.extend((known.union(&letters) != known).then_some((id, letters)));
@@ -286,7 +299,9 @@ impl Update {
                     }
                     None if ours.frontier.is_some() => update.has_own_progress = true,
                     replaces => {
-                        let (source_id, pages, valid_end) = (*source_id, Vec::new(), Offset::MAX);
+                        let source_id = *source_id;
+                        let pages = Vec::new();
+                        let valid_end = Offset::MAX;
                         update.queues.push(Queue {
                             id,
                             source_id,
@@ -302,15 +317,16 @@ impl Update {
         update
     }
 
-    /// Its parts, and whether they have all of the source's progress. Where that cannot be stored yet, a
-    /// group without progress starts at the beginning.
+    /// The parts of the update, and whether they have all of the source's progress. Where that
+    /// progress cannot be stored yet, a group without progress starts at the beginning.
     fn into_parts(self, progress: &Progress, has_letters: bool) -> (Vec<Part>, bool) {
         let end_of =
-            |id| progress.get(&id).filter(|it| it.is_following).map(|it| it.high_watermark);
-        let (mut parts, mut is_complete) = (Vec::new(), !self.has_own_progress);
+            |id| progress.get(&id).filter(|copy| copy.is_following).map(|copy| copy.high_watermark);
+        let mut parts = Vec::new();
+        let mut is_complete = !self.has_own_progress;
         let mut is_behind = false;
         for Queue { id, summary, pages, mut replaces, valid_end, .. } in self.queues {
-            // Without its pages, nothing of it can be stored in this round.
+            // Without its pages, none of the partition's progress can be stored in this round.
             let is_read = summary.revision.is_none() || !pages.is_empty();
             let end = end_of(id).filter(|_| has_letters && is_read);
             is_behind |= end.is_none() || end < summary.frontier.min(Some(valid_end));
@@ -347,26 +363,33 @@ async fn store(round: &mut Round<'_>, mut batch: Vec<Update>) -> Result<(), Obst
     if batch.is_empty() {
         return Ok(());
     }
-    let (image, read_ms) = (round.mirrors.node.image(), round.mirrors.node.clock.wall_ms());
+    let image = round.mirrors.node.image();
+    let read_ms = round.mirrors.node.clock.wall_ms();
     confirm_removals(round, &image, &mut batch).await?;
     let letters = ends_of_letters(round, &image, &batch).await?;
     let has_letters = |topic: &Option<String>, progress: &Progress| {
         let has = |(id, end): &(TopicPartition, Offset)| {
-            progress.get(id).is_some_and(|it| it.is_following && it.high_watermark >= *end)
+            progress.get(id).is_some_and(|copy| copy.is_following && copy.high_watermark >= *end)
         };
         let ends = topic.as_ref().and_then(|topic| letters.get(topic));
         ends.is_none_or(|ends| ends.as_ref().is_some_and(|ends| ends.iter().all(has)))
     };
-    let awaited: Vec<_> =
-        letters.iter().filter(|(_, it)| it.is_some()).map(|(it, _)| Some(it.clone())).collect();
-    let progress =
-        await_records(round, read_ms, |it| awaited.iter().all(|topic| has_letters(topic, it)))
-            .await;
+    let awaited: Vec<_> = letters
+        .iter()
+        .filter(|(_, ends)| ends.is_some())
+        .map(|(topic, _)| Some(topic.clone()))
+        .collect();
+    let progress = await_records(round, read_ms, |progress| {
+        awaited.iter().all(|topic| has_letters(topic, progress))
+    })
+    .await;
     let Some(progress) = progress else { return Ok(()) };
     find_valid_ends(round, &image, &mut batch).await?;
-    let (mut behind, mut held) = (Vec::new(), Vec::new());
+    let mut behind = Vec::new();
+    let mut held = Vec::new();
     for mut update in batch {
-        let (group, removed) = (update.group.clone(), std::mem::take(&mut update.removed));
+        let group = update.group.clone();
+        let removed = std::mem::take(&mut update.removed);
         let has_letters = has_letters(&update.dead_letter_topic, &progress);
         let (parts, is_current) = update.into_parts(&progress, has_letters);
         let outcome = send(round, &group, image.metadata_index(), parts, removed).await;
@@ -377,7 +400,8 @@ async fn store(round: &mut Round<'_>, mut batch: Vec<Update>) -> Result<(), Obst
                 return Err(failure.into());
             }
             Err(failure) if failure.code != ErrorCode::StaleRequest => {
-                let (group, why) = (quote(&group), failure.message);
+                let group = quote(&group);
+                let why = failure.message;
                 let text = format!("cannot copy the progress of share group {group}: {why}");
                 round.findings.push(Kind::GroupUncopyable.of_mirror(text));
             }
@@ -430,7 +454,8 @@ async fn send(
     mut removed: Vec<(TopicPartition, QueueOrigin)>,
 ) -> Result<(), Failure> {
     while !(parts.is_empty() && removed.is_empty()) {
-        let (mut request, mut pages) = (MirrorQueuesRequest::default(), 0);
+        let mut request = MirrorQueuesRequest::default();
+        let mut pages = 0;
         (request.name, request.group) = (round.name.to_owned(), group.to_owned());
         (request.metadata_index, request.removed) = (metadata_index, std::mem::take(&mut removed));
         let fits = |(part, ..): &&Part| {
@@ -450,14 +475,15 @@ async fn ends_of_letters(
     image: &Image,
     batch: &[Update],
 ) -> Result<BTreeMap<String, Option<Vec<(TopicPartition, Offset)>>>, Obstacle> {
-    let (cluster, mut letters) = (Arc::clone(&round.client.cluster), BTreeMap::new());
+    let cluster = Arc::clone(&round.client.cluster);
+    let mut letters = BTreeMap::new();
     let names: BTreeSet<_> =
-        batch.iter().filter_map(|it| it.dead_letter_topic.as_deref()).collect();
+        batch.iter().filter_map(|update| update.dead_letter_topic.as_deref()).collect();
     for name in names {
         let copy = image.topic(name).and_then(|topic| Some((topic, image.mirrored(topic.id)?)));
         let Some(copy) = copy.filter(|_| is_copying(image, round.name, name)) else {
             if image.topic(name).is_none()
-                && topics::selected(&cluster, round.config).any(|(it, _)| **it == *name)
+                && topics::selected(&cluster, round.config).any(|(selected, _)| **selected == *name)
             {
                 letters.insert(name.to_owned(), None);
             }
@@ -465,7 +491,7 @@ async fn ends_of_letters(
         };
         let partitions = copied_partitions(image, &cluster, [copy]);
         let is_whole = source_of(&cluster, copy.0, copy.1)
-            .is_some_and(|it| it.partitions.len() == partitions.len());
+            .is_some_and(|source| source.partitions.len() == partitions.len());
         let ends = round.client.limits(&partitions, Limit::HighWatermark).await?;
         let ends: Option<Vec<_>> =
             ends.into_iter().map(|(id, end)| Some((id, end.ok()?))).collect();
@@ -474,8 +500,9 @@ async fn ends_of_letters(
     Ok(letters)
 }
 
-/// Waits until the copy has the dead letters, and all that the source had at `read_ms`, which includes what
-/// the workers have written. A promotion has checked the latter. `None`: one has interrupted the wait.
+/// Waits until the copy has the dead letters, and all that the source had at `read_ms`, which
+/// includes what the workers have written. A promotion has already checked those records. `None`: a
+/// promotion has interrupted the wait.
 async fn await_records(
     round: &mut Round<'_>,
     read_ms: TimestampMs,
@@ -484,8 +511,8 @@ async fn await_records(
     let began = Instant::now();
     loop {
         let progress = gather(round.mirrors, round.name).await.partitions;
-        let is_there = |it: &CopyProgress| {
-            !it.is_following || it.complete_ms.map_or(it.lag_ms == 0, |ms| ms >= read_ms)
+        let is_there = |copy: &CopyProgress| {
+            !copy.is_following || copy.complete_ms.map_or(copy.lag_ms == 0, |ms| ms >= read_ms)
         };
         let has_output = progress.values().all(is_there);
         if round.mode == Mode::Final || has_output && has_letters(&progress) {
@@ -512,12 +539,12 @@ async fn find_valid_ends(
     image: &Image,
     batch: &mut [Update],
 ) -> Result<(), Obstacle> {
-    let (cluster, mut by_leader) =
-        (Arc::clone(&round.client.cluster), BTreeMap::<i32, (Vec<_>, Vec<_>)>::new());
+    let cluster = Arc::clone(&round.client.cluster);
+    let mut by_leader = BTreeMap::<i32, (Vec<_>, Vec<_>)>::new();
     for queue in batch.iter_mut().flat_map(|update| &mut update.queues) {
         let topic = image.topic_by_id(queue.id.topic_id).map(|topic| &topic.name);
         let leader = topic
-            .and_then(|it| cluster.topics.get(it)?.partitions.get(queue.id.partition as usize));
+            .and_then(|name| cluster.topics.get(name)?.partitions.get(queue.id.partition as usize));
         if let (Some(topic), Some(state), Some(epoch)) =
             (topic, leader, queue.summary.frontier_epoch)
         {

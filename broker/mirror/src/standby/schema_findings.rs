@@ -28,7 +28,7 @@ pub(super) fn describe(
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
     let (serious, other): (Vec<_>, Vec<_>) =
-        plan.id_conflicts.iter().partition(|it| matters(&it.subject));
+        plan.id_conflicts.iter().partition(|conflict| matters(&conflict.subject));
     for (versions, kind) in [(serious, Kind::SchemaConflict), (other, Kind::Caveat)] {
         let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));
         findings.extend((!versions.is_empty()).then(|| {
@@ -39,8 +39,9 @@ pub(super) fn describe(
             ))
         }));
     }
-    let is_serious =
-        |it: &&SchemaVersion| matters(&it.subject) && reach(&it.subject) != Reach::Additions;
+    let is_serious = |version: &&SchemaVersion| {
+        matters(&version.subject) && reach(&version.subject) != Reach::Additions
+    };
     let (serious, other): (Vec<_>, Vec<_>) = plan.version_conflicts.iter().partition(is_serious);
     let cure = "; register this cluster's under another subject if records use them, and delete them \
                 with `tidemark schema delete --version N`, then with `--permanent`";

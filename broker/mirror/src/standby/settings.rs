@@ -42,7 +42,8 @@ pub(super) struct Memory {
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     memory.read(round).await?;
-    let (image, origin) = (round.mirrors.node.image(), origin(round));
+    let image = round.mirrors.node.image();
+    let origin = origin(round);
     let none = TopicSettings::new();
     let may_remove = memory.hidden.is_none() && !image.is_partly_promoted(round.name);
     let gone = image.configured_groups().filter(|(group, given)| {
@@ -50,7 +51,8 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     });
     let gone = gone.map(|(group, _)| (group, &none));
     let wanted = memory.groups.iter().map(|(group, theirs)| (&**group, theirs)).chain(gone);
-    let (mut changes, mut kept) = (Vec::new(), BTreeSet::new());
+    let mut changes = Vec::new();
+    let mut kept = BTreeSet::new();
     for (group, theirs) in wanted.filter(|(group, _)| round.config.groups.includes(group)) {
         let ours = image.group_settings(group).unwrap_or(&none);
         match change(ours, theirs, &origin, round.config.copies_access) {
@@ -106,7 +108,8 @@ fn change(
     origin: &str,
     copies_access: bool,
 ) -> Option<BTreeMap<String, Option<String>>> {
-    let (present, wanted) = (visible(ours), visible(theirs));
+    let present = visible(ours);
+    let wanted = visible(theirs);
     let mark = |settings: &TopicSettings| format!("{origin}{:x}", state_digest(settings));
     if !present.is_empty() && ours.get(COPIED) != Some(&mark(&present)) {
         if present != wanted {
@@ -160,7 +163,8 @@ impl Definition for Memory {
                     round.client.missing_rights.add(Right::DescribeGroupConfigs, "*");
                     format!("the source's user lacks `DescribeConfigs` on {hidden} groups")
                 });
-                let (revision, groups) = (Some(revision), groups.into_iter().collect());
+                let revision = Some(revision);
+                let groups = groups.into_iter().collect();
                 *self = Self { revision, groups, hidden, ..Self::default() };
                 if self.hidden.is_some() {
                     // The response does not name the hidden groups, which may be none of the mirror's.
@@ -208,7 +212,8 @@ async fn read_kafka(round: &mut Round<'_>) -> Result<Memory, Obstacle> {
         round.client.missing_rights.add(Right::DescribeClusterConfigs, "");
         format!("{}, for lack of `DescribeConfigs` on the cluster", error_name(*code))
     });
-    let (image, queues) = (round.mirrors.node.image(), share_groups(round).await?);
+    let image = round.mirrors.node.image();
+    let queues = share_groups(round).await?;
     // A share group is not listed while its coordinator is down, and must keep its settings then.
     let copied = image.configured_groups().filter(|(_, given)| is_copy(given, &origin(round)));
     let mut groups: BTreeSet<_> = copied.map(|(group, _)| group.to_owned()).collect();
@@ -224,7 +229,8 @@ async fn describe(
     groups: &BTreeSet<String>,
     queues: &BTreeSet<String>,
 ) -> Result<Memory, Obstacle> {
-    let (mut memory, mut denied) = (Memory::default(), Vec::new());
+    let mut memory = Memory::default();
+    let mut denied = Vec::new();
     for some in Vec::from_iter(groups.iter().cloned()).chunks(DESCRIBED_MAX) {
         for (group, configs) in round.client.call_any(GroupConfigs::new(some)).await? {
             if let Err(code) = configs

@@ -16,7 +16,8 @@ pub(super) fn common_name(certificate: &[u8]) -> Option<String> {
 
 /// Only the first label of several may have a `*`.
 pub(super) fn name_matches(pattern: &str, host: &str) -> bool {
-    let (pattern, host) = (pattern.to_ascii_lowercase(), host.to_ascii_lowercase());
+    let pattern = pattern.to_ascii_lowercase();
+    let host = host.to_ascii_lowercase();
     let labels = pattern.split_once('.').zip(host.split_once('.'));
     pattern == host || labels.is_some_and(|(it, of)| it.1 == of.1 && wildcard::matches(it.0, of.0))
 }
