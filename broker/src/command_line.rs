@@ -101,7 +101,8 @@ pub fn main(commit: &str) -> ExitCode {
 
 fn run(config: NodeConfig, stop_with_stdin: bool, address_file: Option<&Path>) -> ExitCode {
     let filter = env::var(ENVIRONMENT_LOG).ok().filter(|filter| !filter.is_empty());
-    // Who starts a broker by hand reads the banner; what it logs of itself would push that away.
+    // Someone who starts a broker by hand reads the banner, which the broker's own log lines would
+    // push off the screen.
     let is_watched = io::stderr().is_terminal() && config.is_default("log_level");
     let level = if is_watched { LogLevel::Warn } else { config.log_level };
     let filter = filter.or_else(|| config.is_temporary.then(|| dev_cluster::log_filter(level)));
@@ -159,12 +160,14 @@ async fn start(
     address_file: Option<&Path>,
     log: &Log,
 ) -> anyhow::Result<()> {
-    let (health, shutdown) = (Health::starting(), Shutdown::new());
+    let health = Health::starting();
+    let shutdown = Shutdown::new();
     watch_signals(&shutdown, &health, log.clone())?;
     if config.is_temporary {
         dev_cluster::watch_supervisor(config.data_dir.clone())?;
     } else if stop_with_stdin {
-        let (health, shutdown) = (health.clone(), shutdown.clone());
+        let health = health.clone();
+        let shutdown = shutdown.clone();
         watch_stdin(move || {
             tracing::info!("standard input closed; stopping");
             health.raise(Reason::Stopping, "standard input closed");
@@ -186,9 +189,11 @@ async fn serve(config: &NodeConfig, health: Health, shutdown: Shutdown) -> anyho
     let outside = Tasks::new(Shutdown::new());
     report_to_supervisor(config, &health, &outside);
     let console = console::embedded(config, &health);
-    let (is_secured, address) = (config.security_dir.is_some(), &config.http_listen);
+    let is_secured = config.security_dir.is_some();
+    let address = &config.http_listen;
     let gate = Gate::new(is_secured).with_anonymous_local_metrics(config.anonymous_local_metrics);
-    let (state, counters) = (health.clone(), metrics.clone());
+    let state = health.clone();
+    let counters = metrics.clone();
     let http =
         HttpServer::bind_with(address, state, counters, console.clone(), gate.clone()).await?;
     outside.spawn("http", http.run(outside.shutdown().clone()));
@@ -228,7 +233,8 @@ fn watch_signals(shutdown: &Shutdown, health: &Health, log: Log) -> anyhow::Resu
         signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
     let mut interrupt =
         signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
-    let (shutdown, health) = (shutdown.clone(), health.clone());
+    let shutdown = shutdown.clone();
+    let health = health.clone();
     // Not awaited: the task lives until the process ends.
     Tasks::new(shutdown.clone()).spawn("signals", async move {
         loop {

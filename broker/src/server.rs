@@ -122,7 +122,8 @@ async fn run_on(
     Box::pin(old_peers::refuse(&config)).await?;
     let locked = identity::lock(disk, &config).await?;
     let (main, address) = bind("listen", &config.listen).await?;
-    let (mut sockets, mut listeners) = (vec![main], Vec::new());
+    let mut sockets = vec![main];
+    let mut listeners = Vec::new();
     for (name, wanted) in &config.listeners {
         let (socket, bound) = bind("listeners", wanted).await?;
         sockets.push(socket);
@@ -136,7 +137,8 @@ async fn run_on(
     };
     // These do not share the process's shutdown signal, because the broker must first hand over its
     // leaderships.
-    let (threads, tasks) = (Tasks::new(Shutdown::new()), Tasks::new(Shutdown::new()));
+    let threads = Tasks::new(Shutdown::new());
+    let tasks = Tasks::new(Shutdown::new());
     let environment = Environment {
         clock: Clock::start(),
         incarnation: IncarnationId(uuid::Uuid::new_v4().into_bytes()),
@@ -277,7 +279,8 @@ impl Server {
             let following = tls.follow(broker.images.clone(), shutdown.clone());
             broker.tasks.spawn("enforcement", following);
         }
-        let (following, stop) = (Arc::clone(broker), broker.tasks.shutdown().clone());
+        let following = Arc::clone(broker);
+        let stop = broker.tasks.shutdown().clone();
         broker.tasks.spawn("places", async move {
             following
                 .slots
@@ -285,8 +288,8 @@ impl Server {
                 .await;
         });
         let api = broker.config.api.then(|| {
-            let (own, hosts) =
-                (console::local(address).to_string(), console::api_hosts(&broker.config));
+            let own = console::local(address).to_string();
+            let hosts = console::api_hosts(&broker.config);
             Arc::new(Api::new(Arc::clone(broker), own, hosts))
         });
         let services = Arc::new(Services { api, ..self.services() });

@@ -58,8 +58,8 @@ use self::{
 };
 use crate::server::listener::Services;
 
-/// Rounds at one moment. In a real broker, a task that always asks for another keeps a processor
-/// busy.
+/// The maximum number of rounds at one simulated moment. In a real broker, a task that always asks
+/// for another round would keep a processor busy.
 const ROUNDS_MAX: usize = 10_000;
 
 /// Both ends of every connection seem to be here.
@@ -95,7 +95,7 @@ pub struct SimBroker {
     hands: Arc<ManualClock>,
     /// What SIGTERM is to a real process.
     signal: Shutdown,
-    /// Those that have not ended.
+    /// The shards that have not ended.
     shards: Vec<Shard>,
     controller: Option<Runner>,
     is_controller_blocked: bool,
@@ -161,7 +161,8 @@ impl SimBroker {
     }
 
     pub fn flush(&mut self, id: FlushId) {
-        let (clock, metrics) = (&self.broker.clock, &self.broker.metrics);
+        let clock = &self.broker.clock;
+        let metrics = &self.broker.metrics;
         let Some((mut work, wait)) = self.flushes.remove(&id) else { return };
         let waits = &self.broker.monitor.disk_waits;
         if let DiskWork::Flush(flush) = &mut work
@@ -332,8 +333,8 @@ impl SimBroker {
 
     /// Submits a change of the topic defaults. The outcome shows in the metadata.
     pub fn change_topic_defaults(&mut self, change: ChangeTopicDefaults, timeout_ms: u32) {
-        let (node, shutdown) =
-            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+        let node = Arc::clone(&self.broker.node);
+        let shutdown = self.broker.tasks.shutdown().clone();
         self.broker.tasks.spawn("operator", async move {
             let submission = Submission::ChangeTopicDefaults(change.clone());
             let images = node.images.clone();
@@ -345,8 +346,8 @@ impl SimBroker {
 
     /// Submits a change of the balancer's settings. The outcome shows in the metadata.
     pub fn configure_balancer(&mut self, request: BalancerRequest) {
-        let (node, shutdown) =
-            (Arc::clone(&self.broker.node), self.broker.tasks.shutdown().clone());
+        let node = Arc::clone(&self.broker.node);
+        let shutdown = self.broker.tasks.shutdown().clone();
         self.broker.tasks.spawn("operator", async move {
             let wait = Duration::from_millis(request.timeout_ms.into());
             shutdown

@@ -257,7 +257,7 @@ impl KafkaHandler {
         FramingError(reason)
     }
 
-    /// The client cannot be told, so the log is.
+    /// Logs why the connection is closed, because the protocol cannot tell the client.
     fn log_closing(&self, reason: &str) {
         let client = self.broker.caller().peer_ip;
         tracing::info!(%client, reason, "closed a Kafka client's connection because of its request");

@@ -96,7 +96,8 @@ fn step<R: Request + 'static>(
         let reason = "the client tries another login after a refused one".to_owned();
         return ready(frame, Reply::closing(reason));
     }
-    let (broker, image) = (&handler.broker, handler.broker.image());
+    let broker = &handler.broker;
+    let image = handler.broker.image();
     let client = broker.caller().peer_ip;
     let step = handler.session.take(message, client, PROTOCOL, &broker.logins, image.access());
     let step = step.expect("a login is in progress");

@@ -58,7 +58,7 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
     const TOPIC: &'static str;
     /// Whether it still responds when it may have been replaced.
     const SERVES_OUTDATED: bool = false;
-    /// Reads the log. Serves nothing.
+    /// Replays the log into a state machine. A loader serves no requests.
     type Loader: Clone + Default + Send + 'static;
     type Config;
     type Request: fmt::Debug + Send + 'static;
@@ -81,7 +81,7 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
 
     fn replay(loader: &mut Self::Loader, offset: Offset, record: &Record) -> Result<(), LoadError>;
 
-    /// The machine, and what it wants first.
+    /// Ends the loading. Returns the state machine, and its first effects.
     fn finish(
         loader: Self::Loader,
         start: Start<'_, Self>,
@@ -169,7 +169,7 @@ pub struct Start<'a, C: Coordinator> {
     pub leader_epoch: LeaderEpoch,
     /// See [`tidemark_partitions::unconfirmed`].
     pub(crate) unconfirmed_end: Offset,
-    /// Of what it decides.
+    /// The offset of the first record that the state machine decides.
     pub first_offset: Offset,
     pub(crate) metadata_view: &'a C::MetadataView,
     pub now: Now,
@@ -194,7 +194,7 @@ enum Ask<C: Coordinator> {
     },
 }
 
-/// The way to the coordinators of one kind on this broker.
+/// The handle through which requests reach the coordinators of one kind on this broker.
 pub struct Handle<C: Coordinator> {
     asks: mpsc::Sender<Ask<C>>,
     counts: Arc<Counts>,
@@ -213,7 +213,7 @@ pub struct Counts {
     pub loading: AtomicU64,
     /// Their log cannot be read: nothing is served from it.
     pub broken: AtomicU64,
-    /// Since when some have been loading.
+    /// Since when at least one coordinator has been loading.
     loading_since_ms: AtomicU64,
 }
 
@@ -273,7 +273,7 @@ pub struct Mailbox<C: Coordinator> {
     counts: Arc<Counts>,
 }
 
-/// The two ends of the way to the coordinators of one kind.
+/// The handle and the mailbox for the coordinators of one kind.
 pub(crate) fn channel<C: Coordinator>() -> (Handle<C>, Mailbox<C>) {
     let (sender, asks) = mpsc::channel(ASKS_QUEUED_MAX);
     let counts = Arc::<Counts>::default();
@@ -291,8 +291,9 @@ impl<C: Coordinator> Handle<C> {
         self.begin(partition, request).await.await
     }
 
-    /// The same in two stages. The first waits for room: requests reach the coordinator in the
-    /// order in which it ends. What it gives waits for the commit of what is answered.
+    /// Like [`Self::ask`], in two stages. The first stage waits for room in the mailbox, and
+    /// requests reach the coordinator in the order in which that stage ends. The returned future
+    /// waits until the response is committed.
     pub async fn begin<R: Into<C::Request>>(
         &self,
         partition: PartitionIndex,

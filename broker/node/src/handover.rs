@@ -62,7 +62,8 @@ pub(crate) fn log_failures(outcomes: &Outcomes) {
 /// Asks the leaders to hand over. A leader of release 0.5.0 has its successor elected at once instead.
 pub async fn request(node: &Node, successions: &[Succession], deadline: Instant) -> Outcomes {
     let image = node.image();
-    let (mut outcomes, mut groups) = (Outcomes::new(), BTreeMap::<_, Vec<_>>::new());
+    let mut outcomes = Outcomes::new();
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
     for &Succession { partition, successor } in successions {
         match image.partition(partition).and_then(|state| state.leader) {
             Some(leader) if leader != successor => {
@@ -208,7 +209,10 @@ pub async fn leave(node: &Node, limit: Duration) {
 /// The offset below which all of these followers have reported to have the log.
 fn shortest_log_end(brokers: &[BrokerId], followers: &[FollowerStatus]) -> Offset {
     let log_end = |id: &BrokerId| {
-        followers.iter().find(|follower| follower.id == *id).map_or(0, |it| it.log_end_offset)
+        followers
+            .iter()
+            .find(|follower| follower.id == *id)
+            .map_or(0, |follower| follower.log_end_offset)
     };
     brokers.iter().map(log_end).min().unwrap_or(Offset::MAX)
 }

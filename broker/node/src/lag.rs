@@ -117,7 +117,8 @@ pub async fn subtract_finished(
         && lag.lost_records > 0
         && let Ok(coordinator) = partition_of_group(&coordinators.node.image(), group)
     {
-        let (name, from) = (group.to_owned(), lag.log_start_offset);
+        let name = group.to_owned();
+        let from = lag.log_start_offset;
         let counted = coordinators.groups.visit(coordinator, move |machine| {
             machine.state().share_group(&name).map(|group| group.finished_from(partition, from))
         });
@@ -248,7 +249,8 @@ async fn unread(
     if records == 0 {
         return Ok((0, None));
     }
-    let (mut at, mut first_skipped_ms) = (from, None);
+    let mut at = from;
+    let mut first_skipped_ms = None;
     for _ in 0..READS_MAX {
         // At least one batch, whatever its size.
         let wanted = Wanted {

@@ -90,7 +90,7 @@ pub struct Node {
     /// Identifies this run of the process.
     pub incarnation: IncarnationId,
     pub config: NodeConfig,
-    /// Those beside `listen`.
+    /// The listeners in addition to `listen`.
     pub listeners: Vec<Listener>,
     pub clock: Clock,
     pub metrics: Metrics,
@@ -203,7 +203,7 @@ impl Node {
         }
         let image = self.image();
         image.topic_defaults().get(RETENTION_MS).is_none()
-            && image.topic_by_id(topic).is_some_and(|it| !it.given.contains_key(RETENTION_MS))
+            && image.topic_by_id(topic).is_some_and(|topic| !topic.given.contains_key(RETENTION_MS))
     }
 
     /// Whether all nodes are known to run this release. Until then a rolling upgrade may be waiting for a

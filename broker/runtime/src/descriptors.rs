@@ -43,7 +43,8 @@ impl Shares {
 
     fn of(limit: u64) -> Self {
         let segments = SEGMENTS_MAX.min(limit / 2);
-        let (nodes, monitoring) = (NODES_MAX.min(limit / 32), MONITORING_MAX.min(limit / 32));
+        let nodes = NODES_MAX.min(limit / 32);
+        let monitoring = MONITORING_MAX.min(limit / 32);
         let optional = segments / 8;
         let producer_threads = PRODUCER_THREADS_MAX.min(optional / 4);
         let deleted = optional - producer_threads;

@@ -56,7 +56,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(10);
 const RENEWED_AFTER_MS: i64 = 24 * 60 * 60 * 1000;
 /// How long a member with another time is reported after its last handshake. Nodes retry much sooner.
 const CLOCK_MISMATCH_KEPT_MS: u64 = 30_000;
-/// Names asked for by clients for which a certificate is kept.
+/// The maximum number of server names, as clients ask for them, for which a certificate is kept.
 const NAMES_KEPT_MAX: usize = 64;
 
 /// The security of this node's connections. It exists if `security_dir` is set.
@@ -64,7 +64,7 @@ pub struct Tls {
     dir: PathBuf,
     node: NodeId,
     strictness: Strictness,
-    /// Names by which clients may reach this node without telling the name.
+    /// The names by which clients may reach this node without sending a server name.
     hosts: Vec<String>,
     clock: Clock,
     keys: Mutex<Arc<Keys>>,
@@ -74,7 +74,7 @@ pub struct Tls {
     clock_mismatch: Mutex<Option<(IpAddr, u64)>>,
 }
 
-/// What follows from one content of the directory.
+/// The certificates and TLS configurations that are derived from one state of the directory.
 struct Keys {
     files: Files,
     made_at_ms: i64,
@@ -83,12 +83,13 @@ struct Keys {
     authority: tidemark_tls::Authority,
     dialing: Arc<ClientConfig>,
     members: Arc<ServerConfig>,
-    /// With the certificate that the directory has for clients.
+    /// The server configuration with the certificate that the directory has for clients, if any.
     own: Option<Arc<ServerConfig>>,
     clients: ClientAuthority,
     /// Limits the warning about a client certificate without a name to one a day.
     nameless_client: Once,
-    /// With certificates made for the names that clients ask for.
+    /// The server configurations with certificates that were issued for the names that clients ask
+    /// for.
     named: Mutex<BTreeMap<String, Arc<ServerConfig>>>,
 }
 
@@ -99,8 +100,9 @@ impl Tls {
         clock: &Clock,
     ) -> Result<Option<Arc<Self>>, DirectoryError> {
         let Some(dir) = config.security_dir.clone() else { return Ok(None) };
-        let (node, clock, is_alone) =
-            (config.node_id, clock.clone(), config.controllers.is_empty());
+        let node = config.node_id;
+        let clock = clock.clone();
+        let is_alone = config.controllers.is_empty();
         let advertised = config
             .advertised_address
             .iter()
@@ -165,7 +167,7 @@ impl Tls {
         self.enforcement.settle().await;
     }
 
-    /// Follows what the cluster's metadata say about that, until shutdown.
+    /// Follows the cluster's metadata on whether nodes need a certificate, until shutdown.
     pub async fn follow(self: Arc<Self>, images: watch::Receiver<Arc<Image>>, shutdown: Shutdown) {
         self.enforcement.follow(images, shutdown).await;
     }
@@ -219,20 +221,22 @@ impl Tls {
 
     /// Certificates and token issuers are reloaded independently, so that a bad file of one kind does not block the other.
     fn look(&self) -> Result<(), DirectoryError> {
-        let (certificates, issuers) = (self.reload_certificates(), self.reload_issuers());
+        let certificates = self.reload_certificates();
+        let issuers = self.reload_issuers();
         certificates.and(issuers)
     }
 
     fn reload_issuers(&self) -> Result<(), DirectoryError> {
-        let (known, configs) =
-            (Arc::clone(&self.issuers.borrow()), IssuerConfig::read_all(&self.dir)?);
+        let known = Arc::clone(&self.issuers.borrow());
+        let configs = IssuerConfig::read_all(&self.dir)?;
         if !known.are_from(&configs) {
             self.issuers.send_replace(load_issuers(&self.dir, configs, &known)?);
         }
         Ok(())
     }
 
-    /// Files that cannot be used change nothing. Those that are in use serve for the renewal then.
+    /// Files that cannot be used change nothing. The certificates are then renewed from the files
+    /// that are already in use.
     fn reload_certificates(&self) -> Result<(), DirectoryError> {
         let known = self.keys();
         let make = |files| {
@@ -287,7 +291,8 @@ impl Tls {
     ) -> io::Result<(server::TlsStream<TcpStream>, Identity)> {
         let peer = socket.peer_addr();
         let begun = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-        let (hello, keys) = (begun.client_hello(), self.keys());
+        let hello = begun.client_hello();
+        let keys = self.keys();
         let is_offered =
             |name: &[u8]| hello.alpn().is_some_and(|mut offered| offered.any(|one| one == name));
         if !is_offered(MEMBER_PROTOCOL) {
@@ -374,7 +379,8 @@ impl Keys {
             path: dir.join(tidemark_tls::directory::AUTHORITY_FILE),
             source,
         };
-        let (made_at_ms, now) = (clock.wall_ms(), wall(clock));
+        let made_at_ms = clock.wall_ms();
+        let now = wall(clock);
         let dialing = authority.member_client(Member::Node(node), now).map_err(unusable)?;
         let members = authority.member_server(node, now).map_err(unusable)?;
         let clients = files.clients(dir, strictness)?;
@@ -418,8 +424,9 @@ impl Keys {
         }
     }
 
-    /// Settings with a certificate for the name that the client asks for. Without one it is for all names that this node
-    /// knows of itself: clients name no addresses, and some no short names.
+    /// The server configuration with a certificate for the name that the client asks for. Without a
+    /// name, the certificate covers all known names of this node: clients send no IP addresses, and
+    /// some send no short names.
     fn for_client(
         &self,
         hello: &ClientHello<'_>,

@@ -35,7 +35,9 @@ pub async fn change_access(
     broker: Guarded,
     request: ChangeAccessRequest,
 ) -> Result<ChangeAccessResponse, Failure> {
-    let (image, timeout_ms, enforced) = (broker.image(), request.timeout_ms, request.enforced);
+    let image = broker.image();
+    let timeout_ms = request.timeout_ms;
+    let enforced = request.enforced;
     let changes = in_order(request);
     let attempt = |change: &AccessChange| audit::access::begin(&broker, image.access(), change);
     // A denial is recorded under the first change.
@@ -62,8 +64,8 @@ pub async fn rotate_password(
 ) -> Result<RotatePasswordResponse, Failure> {
     let RotatePasswordRequest { user, verifiers, keep_old_ms, timeout_ms } = request;
     let until_ms = broker.clock.wall_ms().saturating_add_unsigned(keep_old_ms);
-    let (image, change) =
-        (broker.image(), AccessChange::RotatePassword { user, verifiers, until_ms });
+    let image = broker.image();
+    let change = AccessChange::RotatePassword { user, verifiers, until_ms };
     let attempt = audit::access::begin(&broker, image.access(), &change);
     attempt.unless(true).broker().require(Operation::Alter, CLUSTER)?;
     // The controller may run release 0.5.0.
@@ -95,7 +97,7 @@ fn in_order(request: ChangeAccessRequest) -> Vec<AccessChange> {
     users.chain(added).chain(enforced).chain(quotas).collect()
 }
 
-/// Verifiers stay here: with one, a password can be guessed at leisure.
+/// The response has no verifiers, because a verifier allows a password to be guessed offline.
 pub fn describe_access(
     broker: &Guarded,
     request: &DescribeAccessRequest,

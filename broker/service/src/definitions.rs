@@ -31,7 +31,8 @@ pub fn list_settings(broker: &Guarded, request: &ListSettingsRequest) -> ListSet
     };
     all.retain(|(name, _)| **name > *request.after);
     all.sort_unstable_by_key(|(name, _)| *name);
-    let (mut response, mut size) = (ListSettingsResponse::default(), PageSize::default());
+    let mut response = ListSettingsResponse::default();
+    let mut size = PageSize::default();
     for (name, own) in all {
         response.has_more = size.is_full() || response.settings.len() == REQUEST_PARTITIONS_MAX;
         if response.has_more {

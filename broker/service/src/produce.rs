@@ -157,7 +157,7 @@ struct Producer<'a> {
 struct Admitted {
     view: Arc<PartitionView>,
     batches: Batches,
-    /// What the batches still have to be validated against.
+    /// The schema rules that the batches still have to be validated against.
     schema_rules: Option<SchemaRules>,
     topic_durability: TopicDurability,
 }
@@ -196,7 +196,8 @@ pub async fn begin(
         (image, queued_at) = (broker.image(), broker.clock.now());
     }
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + produce.wait_ms();
-    let (transactional_id, protocol) = (produce.transactional_id, produce.protocol);
+    let transactional_id = produce.transactional_id;
+    let protocol = produce.protocol;
     let producer = Producer { transactional_id: transactional_id.as_ref(), protocol };
     let mut begun = PerPartition::with_capacity(produce.partition_data.len());
     let mut work = ShardBatch::on(session.thread);

@@ -101,7 +101,8 @@ impl Server {
 
         let Environment { clock, metrics, tasks, shard_queue_max: queue_max, .. } = environment;
         let flusher = flusher(&data_dir, &config, &disk_watch, &tasks);
-        let (sessions, streams) = (Arc::<Sessions>::default(), Arc::<Streams>::default());
+        let sessions = Arc::<Sessions>::default();
+        let streams = Arc::<Streams>::default();
         let (port, isr_changes, verifications) =
             ReplicaNetwork::new(Arc::clone(&sessions), Arc::clone(&streams));
         let port: Arc<dyn ReplicaPort> = Arc::new(port);
@@ -191,9 +192,11 @@ fn log_dirs(
     open_segments_max: usize,
     node: &Node,
 ) -> LogDirs {
-    let (disk, topics_dir) = (data_dir.disk(), data_dir.topics_dir());
+    let disk = data_dir.disk();
+    let topics_dir = data_dir.topics_dir();
     let orphans = OrphanedLogs::new(disk.clone(), data_dir.root(), topics_dir.clone());
-    let (sandbox, state) = (node.tasks.sandbox.as_deref(), &node.memory.state);
+    let sandbox = node.tasks.sandbox.as_deref();
+    let state = &node.memory.state;
     let write_cache = match sandbox.and_then(Sandbox::write_cache_bytes_max) {
         Some(bytes) => WriteCacheMemory::new(bytes),
         None => Arc::clone(&node.memory.write_cache),
@@ -202,7 +205,8 @@ fn log_dirs(
     let simulated = sandbox.and_then(Sandbox::index_bytes_max);
     files.limit_index_memory(simulated.unwrap_or(state.indexes.limit_bytes));
     let case_guard = CaseGuard::if_needed(disk, &topics_dir);
-    let (producers, has_lost_checkpoint) = (Arc::clone(&state.producers), checkpoints.is_lost());
+    let producers = Arc::clone(&state.producers);
+    let has_lost_checkpoint = checkpoints.is_lost();
     let broker_id = node.id;
     LogDirs { broker_id, files, producers, topics_dir, orphans, case_guard, has_lost_checkpoint }
 }
@@ -220,10 +224,13 @@ fn recover(
     let is_alone = !config.has_other_controllers();
     let recover = if is_alone { DataDir::recover } else { DataDir::recover_salvaging };
     let checkpoints = recover(data_dir, environment.replay_threads)?;
-    let (replayed, took) = (checkpoints.replayed(), clock.since(began));
+    let replayed = checkpoints.replayed();
+    let took = clock.since(began);
     metrics.disk().replayed(took);
     if replayed.frames > 0 {
-        let (frames, bytes, logs) = (replayed.frames, replayed.bytes, replayed.log_count());
+        let frames = replayed.frames;
+        let bytes = replayed.bytes;
+        let logs = replayed.log_count();
         tracing::info!(frames, bytes, logs, ?took, "replayed the journal");
         tasks.report(Report::Happened("journals replayed"));
     }
@@ -242,7 +249,7 @@ fn disk_waits(tasks: &Tasks) -> DiskWaits {
     step_bytes.map_or_default(DiskWaits::with_step_bytes)
 }
 
-/// It uses the journal, unless that is switched off.
+/// Creates the flusher, which uses the journal unless that is switched off.
 fn flusher(
     data_dir: &DataDir<Disk>,
     config: &NodeConfig,
@@ -260,7 +267,8 @@ fn flusher(
 /// Builds the broker on top of a node, and the tasks of its coordinators.
 fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTasks) {
     let (coordinators, (groups, transactions, registry)) = Coordinators::new(Arc::clone(node));
-    let (node, coordinators) = (Arc::clone(node), Arc::new(coordinators));
+    let node = Arc::clone(node);
+    let coordinators = Arc::new(coordinators);
     let hosts = HostTasks {
         groups: HostTask::new(Arc::clone(&coordinators), groups),
         transactions: HostTask::new(Arc::clone(&coordinators), transactions),
@@ -270,9 +278,11 @@ fn broker_on(node: &Arc<Node>, sessions: Arc<Sessions>) -> (Arc<Broker>, HostTas
         store::is_enabled(&node.config).then_some(node.config.audit_retention_bytes);
     let audit_log = Arc::new(AuditLog::new(node.id, retention_bytes, &node.clock, &node.metrics));
     let logins = Logins::new(&node.clock, &node.metrics, &node.tasks, Arc::clone(&audit_log));
-    let (lag, quotas, refusals) = (Arc::default(), Quotas::default(), Refusals::default());
-    let (slots, read_buffers) =
-        (ConnectionSlots::default(), BufferPool::new(Arc::clone(&node.memory)));
+    let lag = Arc::default();
+    let quotas = Quotas::default();
+    let refusals = Refusals::default();
+    let slots = ConnectionSlots::default();
+    let read_buffers = BufferPool::new(Arc::clone(&node.memory));
     let registry = Arc::new(Registry::new(Arc::clone(&coordinators)));
     let descriptors = Shares::current().producer_threads;
     let producer_threads =

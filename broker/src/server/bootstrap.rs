@@ -140,7 +140,8 @@ async fn poll_controllers(
     tls: Option<&Arc<Tls>>,
     health: &Health,
 ) -> Membership {
-    let (mut logged, mut rounds) = (String::new(), 0_u32);
+    let mut logged = String::new();
+    let mut rounds = 0_u32;
     loop {
         let others = joiner.controllers.iter().filter(|(node, _)| **node != joiner.me.node);
         let requests = others.map(|(node, address)| async move {
@@ -230,7 +231,8 @@ async fn accept_all<T>(
     tasks: &Tasks,
 ) -> T {
     let waiting = Arc::new(WaitingNode { joiner: joiner.clone(), health: health.clone() });
-    let (limits, pool) = (Limits::of(config), BufferPool::new(Memory::of(config)));
+    let limits = Limits::of(config);
+    let pool = BufferPool::new(Memory::of(config));
     loop {
         let (accepted, ..) = select_all(listeners.iter().map(|it| Box::pin(it.accept()))).await;
         match accepted {

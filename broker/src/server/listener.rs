@@ -118,7 +118,8 @@ fn admit(
 ) {
     let broker = &services.broker;
     let connections = broker.metrics.connections();
-    let (count, shares) = (connections.open_count(), shares(broker));
+    let count = connections.open_count();
+    let shares = shares(broker);
     let max = shares.clients;
     let is_full = count >= max && !broker.evict_unauthenticated();
     // Evicted connections count until they have closed, so this limit applies even after an eviction.
@@ -246,7 +247,8 @@ pub(crate) async fn serve_requests(
     AcceptedConnection { peer, admitted, leave, slot }: AcceptedConnection,
 ) {
     let caller = Caller { local_address, peer_ip: peer.ip(), identity };
-    let (limits, pool) = (Limits::of(&broker.config), broker.read_buffers.clone());
+    let limits = Limits::of(&broker.config);
+    let pool = broker.read_buffers.clone();
     let threads = broker.producer_threads.clone();
     let stopping = Arc::clone(broker);
     let stop = Box::pin(async move {

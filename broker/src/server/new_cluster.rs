@@ -71,7 +71,8 @@ pub(crate) async fn run(config: &NodeConfig, name: &str) -> anyhow::Result<Strin
     let dir = lock_stopped(config)?;
     let original = identity_of(&dir, config)?;
     ensure!(!original.cluster_id.is_empty(), "this node has never belonged to a cluster");
-    let (disk, marker) = (dir.disk(), unfinished(&dir));
+    let disk = dir.disk();
+    let marker = unfinished(&dir);
     let listed = config.controllers.iter().map(|(node, address)| format!("{node}@{address}"));
     let listed = listed.collect::<Vec<_>>().join(",");
     let arguments = format!("--new-cluster {name} --controllers '{listed}'");
@@ -130,7 +131,8 @@ fn separate(
     cluster_id: String,
     arguments: &str,
 ) -> anyhow::Result<String> {
-    let (disk, metadata) = (dir.disk(), dir.metadata_dir());
+    let disk = dir.disk();
+    let metadata = dir.metadata_dir();
     let me = VoterId { node: original.node_id, directory: DirectoryId(original.directory_id) };
     let aside = metadata.with_file_name(format!("metadata-of-{}", original.cluster_id));
     let moving = aside.with_added_extension("moving");
@@ -180,7 +182,8 @@ fn move_dir(disk: &Disk, from: &Path, moving: &Path, to: &Path) -> anyhow::Resul
 
 fn move_files(disk: &Disk, from: &Path, to: &Path) -> anyhow::Result<()> {
     for entry in disk.list(from)? {
-        let (source, target) = (from.join(&entry.name), to.join(&entry.name));
+        let source = from.join(&entry.name);
+        let target = to.join(&entry.name);
         if entry.is_dir {
             if !disk.exists(&target)? {
                 disk.create_dir(&target)?;

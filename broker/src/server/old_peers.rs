@@ -34,7 +34,7 @@ struct Stored {
     cluster_id: Option<String>,
     /// The cluster has had the minimum level, so it has no older node.
     is_raised: bool,
-    /// Only a controller knows them.
+    /// The registered brokers, which only a controller has stored.
     brokers: Vec<BrokerMetadata>,
 }
 

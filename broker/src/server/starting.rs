@@ -115,7 +115,8 @@ impl Server {
     /// Opens the existing logs.
     async fn open_logs(&self, start: &mut Start) {
         let broker = &self.broker;
-        let (clean, began) = (start.checkpoints.is_clean(), broker.clock.now());
+        let clean = start.checkpoints.is_clean();
+        let began = broker.clock.now();
         let wanted = start.opens_from();
         if broker.image().metadata_index() < wanted {
             let progress = format!(
@@ -127,14 +128,17 @@ impl Server {
         let Ok(image) = broker.image_from(wanted).await else { return };
         start.assignments.open_existing(&image).await;
         broker.metrics.disk().recovered(broker.clock.since(began));
-        let (logs, took) = (broker.partitions.count(), broker.clock.since(began));
+        let logs = broker.partitions.count();
+        let took = broker.clock.since(began);
         tracing::info!(logs, clean, ?took, "logs open");
     }
 
     /// Starts the tasks of the broker role.
     fn start_broker_tasks(&self, start: Start, hosts: Hosts, address: SocketAddr) {
-        let (broker, tasks) = (&self.broker, &self.broker.tasks);
-        let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
+        let broker = &self.broker;
+        let tasks = &self.broker.tasks;
+        let node = || Arc::clone(&broker.node);
+        let shutdown = || tasks.shutdown().clone();
         let clean_epoch = start.previous_broker_epoch(broker);
         for view in broker.partitions.all() {
             view.candidacy.set_clean(clean_epoch.is_some());
@@ -161,8 +165,8 @@ impl Server {
         let audit_log = Arc::clone(&broker.audit_log);
         tasks.spawn("topic-defaults", topic_defaults::run(node(), audit_log, shutdown()));
         tasks.spawn("mirrors", tidemark_mirror::entry::run(Arc::clone(&self.mirrors), shutdown()));
-        let (queues, producer) =
-            (|| Arc::clone(&broker.queues), letters::producer(Arc::clone(broker)));
+        let queues = || Arc::clone(&broker.queues);
+        let producer = letters::producer(Arc::clone(broker));
         tasks.spawn("queues", queues::host::run(queues(), producer, shutdown()));
         tasks.spawn("queue-reminders", queues::measure::remind_leaders(queues(), shutdown()));
         let indexes = Arc::clone(&broker.memory.state.indexes);
@@ -172,12 +176,15 @@ impl Server {
 
     /// Starts the tasks for maintenance and monitoring, which run in every role.
     fn start_maintenance(&self) {
-        let (broker, tasks) = (&self.broker, &self.broker.tasks);
-        let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
+        let broker = &self.broker;
+        let tasks = &self.broker.tasks;
+        let node = || Arc::clone(&broker.node);
+        let shutdown = || tasks.shutdown().clone();
         let coordinators = || Arc::clone(&broker.coordinators);
-        let (data_dir, disk) = (Arc::clone(&self.data_dir), self.data_dir.disk().clone());
-        let (disk_watch, space) =
-            (broker.disk_watch.clone(), move || maintenance::space(&data_dir));
+        let data_dir = Arc::clone(&self.data_dir);
+        let disk = self.data_dir.disk().clone();
+        let disk_watch = broker.disk_watch.clone();
+        let space = move || maintenance::space(&data_dir);
         let watching = disk_watch.run_on(tasks.blocking(), space, DISK_WATCH_INTERVAL, shutdown());
         tasks.spawn("disk-watch", watching);
         tasks.spawn("maintenance", self.maintenance().run(shutdown()));
@@ -195,7 +202,8 @@ impl Server {
         if broker.control.local().is_some() {
             tasks.spawn("elections", elections::task::run(node(), shutdown()));
             tasks.spawn("handovers", handover::run(node(), shutdown()));
-            let (status, audit_log) = (Arc::clone(&broker.balancer), Arc::clone(&broker.audit_log));
+            let status = Arc::clone(&broker.balancer);
+            let audit_log = Arc::clone(&broker.audit_log);
             tasks.spawn("balancer", balancer::run(node(), status, audit_log, shutdown()));
         }
         for lane in [compactor::Lane::Users, compactor::Lane::Internal] {
@@ -210,8 +218,10 @@ impl Server {
 
     /// Starts the tasks that collect evidence of health, and act on it.
     fn start_monitor(&self) {
-        let (broker, tasks) = (&self.broker, &self.broker.tasks);
-        let (node, shutdown) = (|| Arc::clone(&broker.node), || tasks.shutdown().clone());
+        let broker = &self.broker;
+        let tasks = &self.broker.tasks;
+        let node = || Arc::clone(&broker.node);
+        let shutdown = || tasks.shutdown().clone();
         let data_dir = || Arc::clone(&self.data_dir);
         tasks.spawn("monitor", monitor::run(node(), shutdown()));
         tasks.spawn("peer-status", poll::run(node(), shutdown()));
@@ -238,7 +248,8 @@ impl Server {
         address: SocketAddr,
         previous_broker_epoch: Option<BrokerEpoch>,
     ) -> RegisterBroker {
-        let (broker, config) = (&self.broker, &self.broker.config);
+        let broker = &self.broker;
+        let config = &self.broker.config;
         let configured = config.controllers.get(&config.node_id);
         let advertised = config.advertised_address.as_ref().or(configured);
         let advertised = advertised.and_then(|address| split_address(address));
@@ -288,7 +299,8 @@ impl Server {
         let index = broker.image().metadata_index();
         drop(broker.assigned.clone().wait_for(|assigned| *assigned >= index).await);
         // The metadata is now at least as new as what this broker knew before it stopped.
-        let (orphans, known) = (self.orphans.clone(), broker.image());
+        let orphans = self.orphans.clone();
+        let known = broker.image();
         let now_ms = u64::try_from(broker.clock.wall_ms()).unwrap_or(0);
         let clear = move || orphans.clear_topics(&known, now_ms);
         if let Some(Err(error)) = broker.tasks.blocking().run("orphans", clear).await {

@@ -64,7 +64,8 @@ impl Server {
     }
 
     async fn finish_copying(&self) {
-        let (broker, limit) = (&self.broker, self.broker.config.shutdown_timeout / 4);
+        let broker = &self.broker;
+        let limit = self.broker.config.shutdown_timeout / 4;
         // A disk that is full or has failed copies nothing.
         if broker.disk_watch.state() == DiskState::Ok
             && timeout(limit, handover::finish_copying(broker)).await.is_err()
@@ -118,7 +119,8 @@ impl Server {
         };
         let logs = broker.partitions.not_open();
         if logs == 0 {
-            let (open, index) = (&closed.checkpoints, broker.image().metadata_index());
+            let open = &closed.checkpoints;
+            let index = broker.image().metadata_index();
             let broker_epoch = broker_epoch.filter(|_| are_candidates_clean(&broker));
             return data_dir.close(open, broker_epoch, index).map_err(ServerError::Close);
         }

@@ -93,7 +93,8 @@ impl SimBroker {
         let data_dir =
             open(disk, &settings, identity, voters.as_deref(), &first_records, limits.seed)?;
         let executor = Executor::new(limits.seed, alarm);
-        let (state, reports) = (Mutex::default(), Mutex::default());
+        let state = Mutex::default();
+        let reports = Mutex::default();
         let (disk, images) = (disk.clone(), watch::Sender::default());
         let sandbox = Arc::new(SimSandbox { limits, level, disk, state, reports, images });
         let mut tasks = Tasks::new(Shutdown::new());

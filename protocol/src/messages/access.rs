@@ -296,7 +296,7 @@ pub struct QuotaEntity {
     pub ip: Option<String>,
 }
 
-/// What each broker lets through, each at least 1. `None`: what a less special quota says.
+/// The rates that each broker allows, each at least 1. `None`: a less specific quota applies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_field_names, reason = "they are Kafka's names")]
 pub struct Quota {

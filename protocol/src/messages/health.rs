@@ -134,7 +134,7 @@ pub struct NodeStatusResponse {
     pub synced_ago_ms: Option<u64>,
     /// Whether it has a `bucket_url`.
     pub has_bucket: bool,
-    /// What it has found about itself. They name no topic and no group.
+    /// What the node has found about itself. These findings name no topic and no group.
     pub findings: Vec<HealthFinding>,
     /// How many brokers reach it, but not the sender.
     pub cut_from_sender: u64,
@@ -149,7 +149,8 @@ pub struct NodeStatusResponse {
     pub is_reserve_full: bool,
 }
 
-/// The state of a node, from which another words its findings for one caller. It can name any topic.
+/// The state of a node, from which another node derives the findings for one caller. The state can
+/// name any topic.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFacts {
     /// The name and the detail of each reason why it is not ready.

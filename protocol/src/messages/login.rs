@@ -70,7 +70,8 @@ pub struct ActForRequest {
 impl ActForRequest {
     /// For a user of the cluster, who has a password.
     pub fn user(name: impl Into<String>, address: IpAddr) -> Self {
-        let (user, address) = (name.into(), address.to_string());
+        let user = name.into();
+        let address = address.to_string();
         Self { user, address, is_external: false, is_anonymous: false }
     }
 

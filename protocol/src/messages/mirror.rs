@@ -93,7 +93,7 @@ impl ChangeMirrorRequest {
     /// has its own field for local access.
     pub fn waivers(&self) -> Vec<MirrorWaiver> {
         self.waivers.clone().unwrap_or_else(|| {
-            let keeps_access = self.action.promotion().is_some_and(|it| !it.is_fail_back);
+            let keeps_access = self.action.promotion().is_some_and(|options| !options.is_fail_back);
             let mut waivers = vec![MirrorWaiver::DroppedOptions, MirrorWaiver::DivergedRecords];
             waivers.extend(keeps_access.then_some(MirrorWaiver::LocalAccess));
             waivers
@@ -156,7 +156,8 @@ impl MirrorAction {
     pub fn promotion(&self) -> Option<PromotionOptions> {
         match self {
             Self::Promote { topics, force } | Self::CheckPromotion { topics, force } => {
-                let (topics, force) = (topics.clone(), *force);
+                let topics = topics.clone();
+                let force = *force;
                 let dry_run = matches!(self, Self::CheckPromotion { .. });
                 Some(PromotionOptions { topics, force, dry_run, ..PromotionOptions::default() })
             }

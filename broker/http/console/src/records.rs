@@ -130,7 +130,8 @@ pub(crate) async fn list(session: Session, Query(query): Query<ListQuery>) -> Ou
     let limit = query.limit.unwrap_or(50).clamp(1, RECORDS_MAX);
     let mut newest = Newest::page(coverage.ranges.clone(), limit, filter.is_some());
     let mut decoding = Decoding::new(&session, &client);
-    let (mut scanned, mut reached_ms) = (0, None::<i64>);
+    let mut scanned = 0;
+    let mut reached_ms = None::<i64>;
     while let Some(windows) = newest.wanted() {
         if Instant::now() >= until {
             break;
@@ -141,12 +142,18 @@ pub(crate) async fn list(session: Session, Query(query): Query<ListQuery>) -> Ou
             reached_ms = Some(reached_ms.map_or(timestamp_ms, |ms| ms.min(timestamp_ms)));
             let is_match = filter.as_mut().is_none_or(|filter| filter.matches(&record));
             let view = is_match.then(|| RecordView::new(&record, IN_LIST));
-            newest.add(&partition, offset, timestamp_ms, view.map(|it| (it.shown_bytes(), it)));
+            newest.add(
+                &partition,
+                offset,
+                timestamp_ms,
+                view.map(|view| (view.shown_bytes(), view)),
+            );
         });
         read.await?;
         newest.loaded(&windows);
     }
-    let (cursor, is_end) = (write_cursor(&newest.cursor()), newest.is_end());
+    let cursor = write_cursor(&newest.cursor());
+    let is_end = newest.is_end();
     let records = newest.into_items();
     respond(&List { records, cursor, is_end, scanned, reached_ms, unchecked, coverage })
 }

@@ -40,7 +40,8 @@ struct Listed<'a> {
 pub(crate) async fn list(session: Session) -> Outcome {
     let admin = session.admin().await?;
     let metadata = admin.metadata(None).await?;
-    let (has_sizes, sizes) = (session.may_describe_cluster(), admin.topic_sizes().await);
+    let has_sizes = session.may_describe_cluster();
+    let sizes = admin.topic_sizes().await;
     let has_settings = |topic: &TopicMetadata| {
         session.may(Operation::DescribeConfigs, ResourceKind::Topic, &topic.name)
     };

@@ -25,7 +25,7 @@ use uuid::Uuid;
 
 use crate::{Context, TIMEOUT_MS, code_by_id, distinct, reply::refused};
 
-/// First versions that have these fields.
+/// The first version of `OffsetFetch` that has each of these fields.
 const FETCH_WITH_ERROR: i16 = 2;
 const FETCH_WITH_LEADER_EPOCH: i16 = 5;
 const FETCH_WITH_GROUPS: i16 = 8;
@@ -157,7 +157,7 @@ pub(crate) async fn fetch_offsets(
         let asked: Asked = request.topics.map(|topics| {
             let topics = topics.into_iter();
             topics
-                .map(|it| (Topic { name: it.name, id: Uuid::nil() }, it.partition_indexes))
+                .map(|topic| (Topic { name: topic.name, id: Uuid::nil() }, topic.partition_indexes))
                 .collect()
         });
         return match fetch_group(&context, &request.group_id, None, asked.clone(), stable).await {
@@ -170,7 +170,9 @@ pub(crate) async fn fetch_offsets(
         let asked: Asked = group.topics.map(|topics| {
             let topics = topics.into_iter();
             topics
-                .map(|it| (Topic { name: it.name, id: it.topic_id }, it.partition_indexes))
+                .map(|topic| {
+                    (Topic { name: topic.name, id: topic.topic_id }, topic.partition_indexes)
+                })
                 .collect()
         });
         let member =
@@ -225,7 +227,9 @@ async fn fetch_group(
             .map(|topics| topics.iter().flat_map(partitions).collect::<Vec<TopicPartition>>())
     };
     let found = loop {
-        let (group, member, partitions) = (group.to_owned(), member.clone(), ids());
+        let group = group.to_owned();
+        let member = member.clone();
+        let partitions = ids();
         let request = FetchOffsetsRequest {
             group,
             member,

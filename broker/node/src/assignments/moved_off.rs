@@ -19,12 +19,19 @@ impl MovedOff {
         if self.0.as_ref().is_some_and(Vec::is_empty) {
             return;
         }
-        let (known, image, orphans) = (self.0.take(), image.clone(), orphans.clone());
-        let (me, now_ms) = (node.id, u64::try_from(node.clock.wall_ms()).unwrap_or(0));
+        let known = self.0.take();
+        let image = image.clone();
+        let orphans = orphans.clone();
+        let me = node.id;
+        let now_ms = u64::try_from(node.clock.wall_ms()).unwrap_or(0);
         let clear = move || {
             let mut waiting = known.map_or_else(|| orphans.partitions(), Ok)?;
-            waiting.retain(|it| it.partition(&image).is_some_and(|it| is_elsewhere(it, me)));
-            for found in waiting.extract_if(.., |it| it.partition(&image).is_some_and(is_whole)) {
+            waiting.retain(|entry| {
+                entry.partition(&image).is_some_and(|partition| is_elsewhere(partition, me))
+            });
+            for found in
+                waiting.extract_if(.., |entry| entry.partition(&image).is_some_and(is_whole))
+            {
                 orphans.clear(&found, now_ms)?;
             }
             Ok::<_, tidemark_storage::DiskError>(waiting)

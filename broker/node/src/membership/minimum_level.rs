@@ -51,7 +51,8 @@ async fn require_all_nodes(node: &Node) -> Result<(), Failure> {
     let request = DescribeQuorumRequest { include_levels: true };
     let wait = Duration::from_millis(ATTEMPT_TIMEOUT_MS.into());
     let (quorum, _) = node.control.peers().ask(leader, &request, wait).await?;
-    let (level, nodes) = (FeatureLevel::MINIMUM, quorum.levels.map_or_default(|it| it.nodes));
+    let level = FeatureLevel::MINIMUM;
+    let nodes = quorum.levels.map_or_default(|it| it.nodes);
     let Some(missing) = nodes.iter().find(|it| it.supported < Some(level.number())) else {
         return Ok(());
     };

@@ -37,7 +37,7 @@ pub struct ChoiceRequired;
 #[derive(Clone, Copy, Debug)]
 struct Situation {
     choice: SecurityTransition,
-    /// The node has run without `security_dir`. Release 0.5.0 did not record that.
+    /// Whether the node has run without `security_dir` before. Release 0.5.0 did not record that.
     is_new: bool,
     cluster: Cluster,
 }
@@ -141,7 +141,7 @@ pub async fn advance(node: &Node, audit_log: &AuditLog) -> bool {
             tls.settle().await;
             true
         }
-        // A node that was admitted meets the first two only after `enforce-access --off`.
+        // A node that was admitted meets the first two steps only after `enforce-access --off`.
         Step::Refuse | Step::EnforceNow | Step::Done => {
             tls.settle().await;
             true

@@ -58,7 +58,8 @@ fn has_work(node: &Node, image: &Image) -> bool {
 }
 
 async fn keep_published(node: &Node, audit_log: &AuditLog) {
-    let (mut images, mut failures) = (node.images.clone(), 0);
+    let mut images = node.images.clone();
+    let mut failures = 0;
     while images.wait_for(|image| has_work(node, image)).await.is_ok() {
         let defaults = node.image().topic_defaults().clone();
         match publish(node, audit_log).await {
@@ -152,11 +153,13 @@ pub(super) async fn withhold(node: &Node, overrides: &TopicSettings) -> Result<(
 }
 
 fn audit_event(node: &Node, old: &TopicSettings, new: &TopicSettings) -> AuditEvent {
-    let (actor, action) = (node_actor(node.id), Action::ClusterDefaults.name());
+    let actor = node_actor(node.id);
+    let action = Action::ClusterDefaults.name();
     let mut event = AuditEvent::new(actor, action, "cluster", AuditOutcome::Success);
     event.reason = Some("all brokers have these values in `topic_defaults`".to_owned());
     for name in TopicDefaults::settings().map(|setting| setting.name) {
-        let (old, new) = (old.get(name).cloned(), new.get(name).cloned());
+        let old = old.get(name).cloned();
+        let new = new.get(name).cloned();
         event.changes.extend((old != new).then(|| AuditChange::new(name.to_owned(), old, new)));
     }
     event
@@ -164,7 +167,7 @@ fn audit_event(node: &Node, old: &TopicSettings, new: &TopicSettings) -> AuditEv
 
 fn log_outcome(node: &Node, audit_log: &AuditLog, before: &Image, after: &Image) {
     let [old, new] =
-        [before, after].map(|it| it.topic_defaults().set_in(DefaultSource::Configuration));
+        [before, after].map(|image| image.topic_defaults().set_in(DefaultSource::Configuration));
     if old != new {
         audit_log.record(audit_event(node, old, new));
     }

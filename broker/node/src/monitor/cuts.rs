@@ -25,7 +25,8 @@ pub struct Cuts {
 impl Cuts {
     pub fn decide(mut pairs: CutPairs, image: &Image, controller: BrokerId) -> Self {
         pairs.retain(|pair| pair.iter().all(|id| image.broker(*id).is_some()));
-        let (mut open, mut cuts) = (pairs.clone(), Self { pairs, excluded: BTreeSet::new() });
+        let mut open = pairs.clone();
+        let mut cuts = Self { pairs, excluded: BTreeSet::new() };
         loop {
             let ends: BTreeSet<_> = open.iter().flatten().copied().collect();
             let weighed = ends.into_iter().map(|id| (id, cuts.impact(image, id)));

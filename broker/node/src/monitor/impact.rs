@@ -11,11 +11,11 @@ pub(crate) type CutPairs = BTreeSet<[BrokerId; 2]>;
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "each can hold for another partition")]
 pub struct Impact {
-    /// A partition of which it has a replica could commit without it.
+    /// A partition of which the broker has a replica could commit without the broker.
     pub spares: bool,
-    /// A partition that it leads could commit under another leader.
+    /// A partition that the broker leads could commit under another leader.
     pub hands_over: bool,
-    /// A partition that it leads, and that a cut blocks, could commit again.
+    /// A partition that the broker leads, and that a cut blocks, could commit again.
     pub unblocks: bool,
     /// A partition could no longer commit.
     pub blocks: bool,
@@ -42,8 +42,9 @@ impl Impact {
                     impact.hands_over |= is_leader;
                     impact.unblocks |= is_leader && reach(partition, id, cuts, with) < min;
                 } else {
-                    impact.blocks |=
-                        candidates.iter().any(|it| reach(partition, *it, cuts, with) >= min);
+                    impact.blocks |= candidates
+                        .iter()
+                        .any(|candidate| reach(partition, *candidate, cuts, with) >= min);
                 }
             }
         }

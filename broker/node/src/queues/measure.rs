@@ -33,7 +33,8 @@ pub type Stored = Vec<(u64, QueuePartition)>;
 
 /// Serves [`MeasureQueuesRequest`] at a leader.
 pub async fn here(queues: &Queues, request: MeasureQueuesRequest) -> MeasureQueuesResponse {
-    let (group, mut response) = (&request.group, MeasureQueuesResponse::default());
+    let group = &request.group;
+    let mut response = MeasureQueuesResponse::default();
     let isolation = settings_of(&queues.shared.node, &queues.shared.node.image(), group).isolation;
     let measure = |(fence, stored): (u64, QueuePartition)| async move {
         let measured = one(queues, group, isolation, fence, stored.clone()).await;
@@ -72,7 +73,8 @@ async fn one(
     let mut described = if let Some(current) = current {
         current
     } else {
-        let (start, end) = (view.log_start_offset(), view.latest_offset()?);
+        let start = view.log_start_offset();
+        let end = view.latest_offset()?;
         stored.records.available += end.saturating_sub(stored.frontier.max(start));
         (stored.start_offset, stored.end_offset) = (stored.start_offset.max(start), Some(end));
         stored
@@ -80,7 +82,8 @@ async fn one(
     if let (Some(stall), Some(queue)) = (&mut described.stall, &queue) {
         name_longest_key(stall, queue);
     }
-    let (stable, end) = (view.last_stable_offset(), view.high_watermark());
+    let stable = view.last_stable_offset();
+    let end = view.high_watermark();
     let is_undecided =
         isolation == Isolation::ReadCommitted && (stable..end).contains(&described.frontier);
     let undecided = is_undecided.then(|| {
@@ -108,7 +111,8 @@ fn without_leader(mut stored: QueuePartition, why: &str) -> QueuePartition {
 
 /// Asks the leaders. Where one does not answer, the result is the stored state. It is sorted by partition.
 pub async fn anywhere(queues: &Queues, group: &str, stored: Stored) -> Vec<QueuePartition> {
-    let (node, mut by_leader) = (&queues.shared.node, BTreeMap::<Option<BrokerId>, Stored>::new());
+    let node = &queues.shared.node;
+    let mut by_leader = BTreeMap::<Option<BrokerId>, Stored>::new();
     let image = node.image();
     for one in stored {
         let leader = image.partition(one.1.partition).and_then(|partition| partition.leader);
@@ -153,10 +157,12 @@ async fn remind(queues: &Queues) -> Kept {
     let image = queues.shared.node.image();
     for coordinator in led(&queues.shared.node, GROUPS) {
         let found = queues.shared.coordinators.groups.visit(coordinator, |machine| {
-            let groups = machine.state().share_groups().filter(|(_, it)| it.has_failed_records());
+            let groups =
+                machine.state().share_groups().filter(|(_, group)| group.has_failed_records());
             let failed = groups.map(|(name, group)| {
-                let stored =
-                    group.partitions().filter(|(_, it)| it.records.archiving + it.records.kept > 0);
+                let stored = group.partitions().filter(|(_, partition)| {
+                    partition.records.archiving + partition.records.kept > 0
+                });
                 (name.to_owned(), stored.collect::<Stored>())
             });
             failed.collect::<Vec<_>>()

@@ -112,7 +112,8 @@ impl Registry {
 
     /// The entry, and whether the caller is the one to refresh it.
     fn look_up(&self, key: &Key) -> Option<(Value, bool)> {
-        let (mut cached, now_ms) = (self.cached(), self.node.clock.monotonic_ms());
+        let mut cached = self.cached();
+        let now_ms = self.node.clock.monotonic_ms();
         let (value, due_ms) = cached.entries.get(key)?;
         let is_due = *due_ms <= now_ms;
         if is_due {
@@ -250,7 +251,8 @@ impl Registry {
 
     /// Whether [`Self::admit`] would succeed without waiting.
     pub fn is_admitted(&self, admission: Admission) -> bool {
-        let (mut cached, now_ms) = (self.cached(), self.node.clock.monotonic_ms());
+        let mut cached = self.cached();
+        let now_ms = self.node.clock.monotonic_ms();
         cached.entries.get(&Key::Admitted(admission)).is_some_and(|(_, due_ms)| *due_ms > now_ms)
     }
 
@@ -267,28 +269,27 @@ impl Registry {
         let counts = |name: &str| match strategy {
             SubjectStrategy::Record => true,
             SubjectStrategy::TopicRecord => {
-                name.strip_prefix(&*topic.name).is_some_and(|it| it.starts_with('-'))
+                name.strip_prefix(&*topic.name).is_some_and(|suffix| suffix.starts_with('-'))
             }
             SubjectStrategy::Topic => name == own,
         };
         let fetch = async |deadline| {
-            let (filter, mut after) = (VersionFilter::Using { key, subject: own.clone() }, None);
+            let filter = VersionFilter::Using { key, subject: own.clone() };
+            let mut after = None;
             loop {
                 let page = self
                     .call(RegistryCall::List { filter: filter.clone(), after }, deadline)
                     .await?;
-                if page
-                    .versions
-                    .iter()
-                    .any(|it| !it.is_deleted && counts(subject::split(&it.subject).1))
-                {
+                if page.versions.iter().any(|version| {
+                    !version.is_deleted && counts(subject::split(&version.subject).1)
+                }) {
                     return Ok(Value::Admitted);
                 }
                 after = page
                     .versions
                     .last()
                     .filter(|_| page.has_more)
-                    .map(|it| (it.subject.clone(), it.version));
+                    .map(|last| (last.subject.clone(), last.version));
                 if after.is_none() {
                     let message =
                         format!("the schema with {} is not registered for {own}", describe(key));

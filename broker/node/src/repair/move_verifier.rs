@@ -58,8 +58,10 @@ pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
 }
 
 async fn watch(node: &Node) {
-    let (mut images, mut controller) = (node.images.clone(), node.control.leader_changes());
-    let (mut known, mut moves) = (Arc::<Image>::default(), Moves::new());
+    let mut images = node.images.clone();
+    let mut controller = node.control.leader_changes();
+    let mut known = Arc::<Image>::default();
+    let mut moves = Moves::new();
     loop {
         let image = Arc::clone(&images.borrow_and_update());
         let new = long_scan(image.partition_count() as usize, || image.new_removals(&known));
@@ -109,7 +111,9 @@ async fn hand_over(node: &Node, successions: &[Succession]) {
 /// Gives each move a turn, and completes those that are verified. Returns whether any can continue at
 /// once.
 async fn round(node: &Node, image: &Image, moves: &mut Moves) -> bool {
-    let (mut others, mut verified, mut has_more) = (OtherReplicas::new(node), Vec::new(), false);
+    let mut others = OtherReplicas::new(node);
+    let mut verified = Vec::new();
+    let mut has_more = false;
     let mut successions = Vec::new();
     for (id, verification) in moves {
         let successor = image.partition(*id).and_then(|it| it.successor_after_move());

@@ -1,8 +1,8 @@
 //! The gap: records that the log has deleted while they waited for a delivery.
 //!
-//! Invariant: they stay unfinished, or beyond the frontier, until a worker confirms the gap, or one that
-//! cannot confirm is told of it. The gap is thus derived from the stored state and the log start, and every
-//! later leader finds it again.
+//! Invariant: these records stay unfinished, or beyond the frontier, until a worker confirms the
+//! gap, or one that cannot confirm is told of it. The gap is thus derived from the stored state and
+//! the log start, and every later leader finds it again.
 
 use std::ops::Range;
 

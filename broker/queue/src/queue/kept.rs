@@ -25,7 +25,7 @@ impl Queue {
     pub(super) fn keep(&mut self, offsets: Range<Offset>, deliveries: u16) {
         let first_present = self.log_start_offset.clamp(offsets.start, offsets.end);
         self.counters.expired += first_present - offsets.start;
-        // This passes on the turns of their keys.
+        // Finishing the records lets the next record of each key be delivered.
         self.finish(offsets.clone());
         if first_present < offsets.end {
             self.store(first_present..offsets.end, State::Kept, deliveries);

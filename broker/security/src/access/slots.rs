@@ -88,7 +88,8 @@ impl ConnectionSlots {
         let busiest =
             registry.unauthenticated.iter_mut().max_by_key(|(_, connections)| connections.len());
         let Some((address, connections)) = busiest else { return false };
-        let (address, count) = (*address, connections.len());
+        let address = *address;
+        let count = connections.len();
         let Some((id, close)) = connections.pop_first() else { return false };
         registry.remove_if_empty(address);
         tracing::debug!(%address, number = id, "evicted an unauthenticated client");

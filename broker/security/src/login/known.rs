@@ -20,7 +20,7 @@ const UNKNOWN_NAME: &str = "<unknown>";
 #[derive(Debug)]
 pub(super) struct Found {
     pub(super) verifier: Verifier,
-    /// That of the user's old password, with its end.
+    /// The verifier of the user's old password, with the time until which it is valid.
     old: Option<(Arc<Verifier>, TimestampMs)>,
     /// Whether the user exists. If not, nothing can prove that a client is this user.
     is_known: bool,
@@ -40,7 +40,7 @@ impl Found {
         let old = self.old.iter().map(|(verifier, until_ms)| (&**verifier, Some(*until_ms)));
         let mut verifiers = [(&self.verifier, None)].into_iter().chain(old);
         let (verifier, until_ms) =
-            verifiers.find(|(it, _)| is_right(it)).filter(|_| self.is_known)?;
+            verifiers.find(|(verifier, _)| is_right(verifier)).filter(|_| self.is_known)?;
         let identity = Identity::User(Arc::clone(user), Arc::new(verifier.clone()));
         Some(Accepted { identity, last: last(verifier), until_ms })
     }
@@ -59,7 +59,8 @@ pub(super) fn find(access: &Access, name: &str, mechanisms: &[Mechanism]) -> Fou
     };
     if let Some(verifier) = access.users.get(name).and_then(verifier_of) {
         let old = access.old_passwords.get(name).and_then(|old| {
-            let same = old.verifiers.iter().find(|it| it.mechanism == verifier.mechanism)?;
+            let same =
+                old.verifiers.iter().find(|previous| previous.mechanism == verifier.mechanism)?;
             Some((Arc::new(same.clone()), old.until_ms))
         });
         return Found { verifier, old, is_known: true, name: name.to_owned() };
@@ -87,8 +88,9 @@ pub(super) fn recorded_name(access: &Access, name: &str) -> String {
     if access.users.contains_key(name) { name } else { UNKNOWN_NAME }.to_owned()
 }
 
-/// A verifier without a password. It resembles `model`, the next user in the order of names, and depends on
-/// its secret key: each broker invents the same at each try, and no client can tell it from a true one.
+/// Invents a verifier that matches no password. It resembles `model`, the verifier of the next user
+/// in the order of names, and depends on the model's secret key. So every broker invents the same
+/// verifier at every attempt, and no client can tell it from a real one.
 fn invent(name: &str, model: Verifier) -> Verifier {
     let derive = |what: &str| {
         let text = format!("{what} of {name} for {}", model.mechanism.name());

@@ -141,7 +141,8 @@ fn describe(broker: &Guarded, id: TopicPartition) -> Result<PartitionReplicas, F
     let view = broker.find_partition(&broker.image(), Operation::Describe, id)?;
     let leader_epoch = view.leader_epoch(None)?;
     let reader = &view.reader;
-    let (log_end_offset, flushed_offset) = (reader.log_end_offset(), reader.flushed_offset());
+    let log_end_offset = reader.log_end_offset();
+    let flushed_offset = reader.flushed_offset();
     let itself = ReplicaProgress {
         broker: broker.id,
         log_end_offset: Some(log_end_offset),
@@ -192,7 +193,14 @@ pub(super) fn list(all: Vec<Problem>, is_named: impl Fn(&str) -> bool) -> Descri
     let named = all.into_iter().filter(|problem| is_named(&problem.topic));
     response.problems = named
         .take(LISTED_MAX)
-        .map(|it| ReplicaProblem::new(&it.topic, it.id.partition, it.kind.name(), it.message))
+        .map(|problem| {
+            ReplicaProblem::new(
+                &problem.topic,
+                problem.id.partition,
+                problem.kind.name(),
+                problem.message,
+            )
+        })
         .collect();
     response
 }

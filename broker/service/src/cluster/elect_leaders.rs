@@ -34,7 +34,7 @@ pub async fn elect_leaders(
     let is_routine = request.partitions.is_empty() && request.election != Election::Unclean;
     let mut response = audit::cluster::elect(&broker, request, elect).await?;
     if is_routine && let Some(audit) = broker.image().topic(AUDIT_TOPIC) {
-        // The client cannot find its name in the list of topics.
+        // Leave out the audit topic, whose name the client cannot find in the list of topics.
         response.partitions.retain(|(id, _)| id.topic_id != audit.id);
     }
     Ok(response)
@@ -125,7 +125,8 @@ async fn elect_unclean(
     let deadline = Instant::now() + timeout(request.timeout_ms);
     let is_for_all = request.partitions.is_empty();
     let ids = if is_for_all { without_leader(&broker.image()) } else { request.partitions.clone() };
-    let (mut outcomes, mut pending) = (BTreeMap::new(), ids.clone());
+    let mut outcomes = BTreeMap::new();
+    let mut pending = ids.clone();
     for attempt in 1.. {
         let wait = deadline.saturating_duration_since(Instant::now());
         let elected =
@@ -139,10 +140,12 @@ async fn elect_unclean(
     }
     let image = broker.image();
     let outcome = |id: TopicPartition| {
-        let partition = image.partition(id).filter(|it| image.has_writable_leader(it));
+        let partition =
+            image.partition(id).filter(|partition| image.has_writable_leader(partition));
         // A partition that has a leader needs no other, unless the request names one.
-        let leader =
-            partition.and_then(|it| it.leader).filter(|it| request.to.is_none_or(|to| to == *it));
+        let leader = partition
+            .and_then(|partition| partition.leader)
+            .filter(|leader| request.to.is_none_or(|to| to == *leader));
         (id, outcomes[&id].clone().or_else(|failure| leader.ok_or(failure)))
     };
     Ok(ids.into_iter().map(outcome).filter(|(_, outcome)| outcome.is_ok() || !is_for_all).collect())
@@ -151,7 +154,9 @@ async fn elect_unclean(
 /// The partitions without a leader that accepts records, as many as fit into one request.
 fn without_leader(image: &Image) -> Vec<TopicPartition> {
     let all = image.topics_by_id().flat_map(|topic| {
-        let offline = (0..).zip(&topic.partitions).filter(|(_, it)| !image.has_writable_leader(it));
+        let offline = (0..)
+            .zip(&topic.partitions)
+            .filter(|(_, partition)| !image.has_writable_leader(partition));
         offline.map(|(partition, _)| TopicPartition { topic_id: topic.id, partition })
     });
     all.take(REQUEST_PARTITIONS_MAX).collect()

@@ -91,11 +91,13 @@ pub async fn node_status(
     broker: Guarded,
     request: NodeStatusRequest,
 ) -> Result<NodeStatusResponse, Failure> {
-    let (sender, clock) = (request.node, &broker.clock);
+    let sender = request.node;
+    let clock = &broker.clock;
     if request.checks_now {
         own::check(&broker, &*mirrors).await;
     }
-    let (image, now_ms) = (broker.image(), clock.monotonic_ms());
+    let image = broker.image();
+    let now_ms = clock.monotonic_ms();
     let mut status = NodeStatusResponse::default();
     status.metadata_index = image.metadata_index();
     status.is_sender_fenced = image.broker(sender).is_none_or(|it| it.fenced);

@@ -160,7 +160,7 @@ async fn require_intact(
             match broker.control.peers().ask(replica, &request, REPLICA_TIMEOUT).await {
                 Ok((response, _)) => response.damaged_from,
                 Err(failure) if failure.code == ErrorCode::Timeout => return Err(failure),
-                // It has yet to copy the partition.
+                // The replica has yet to copy the partition.
                 Err(_) => None,
             }
         };

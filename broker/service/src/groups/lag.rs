@@ -73,7 +73,8 @@ pub async fn summarize_groups(
         let message = format!("a request can name {} groups", SummarizeGroupsRequest::GROUPS_MAX);
         return Err(Failure::new(ErrorCode::TooLarge, message));
     }
-    let (image, mut response) = (broker.image(), SummarizeGroupsResponse::default());
+    let image = broker.image();
+    let mut response = SummarizeGroupsResponse::default();
     for groups in groups.chunks(GROUPS_AT_ONCE) {
         let asked = groups.iter().map(async |group| {
             // Leaving something out of a list is no denial.

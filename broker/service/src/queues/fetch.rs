@@ -97,8 +97,10 @@ impl Fetch<'_> {
     /// Returns when there are records or failures, when the wait is over, or when the broker stops.
     pub async fn run(self, throttle: &mut FetchThrottle) -> Fetched {
         let began = Instant::now();
-        let (deadline, mut fetched) = (began + self.max_wait, Fetched::default());
-        let (mut images, mut waiting) = (self.broker.images.clone(), None::<Waiting>);
+        let deadline = began + self.max_wait;
+        let mut fetched = Fetched::default();
+        let mut images = self.broker.images.clone();
+        let mut waiting = None::<Waiting>;
         images.mark_unchanged();
         loop {
             let idle = self.attempt(&mut fetched).await;
@@ -136,10 +138,12 @@ impl Fetch<'_> {
 
     /// Takes records from the partitions in turn, until the response is full.
     async fn attempt(self, fetched: &mut Fetched) -> Idle {
-        let (image, mut idle) = (self.broker.image(), Idle::default());
+        let image = self.broker.image();
+        let mut idle = Idle::default();
         let allowed = require_group(self.broker, &image, Operation::Read, self.group);
         let limit = self.settings.fetch_records_max.unwrap_or(u64::MAX).min(RECORDS_MAX);
-        let (mut demand, mut max_bytes) = (self.demand, self.max_bytes.min(BYTES_MAX));
+        let mut demand = self.demand;
+        let mut max_bytes = self.max_bytes.min(BYTES_MAX);
         demand.records_max = demand.records_max.min(limit);
         let may_exceed = !self.limits_records && self.settings.fetch_records_max.is_none();
         for &id in self.partitions {
@@ -179,8 +183,8 @@ impl Fetch<'_> {
             if acquired.ranges.is_empty() {
                 continue;
             }
-            let (isolation, completes_batch) =
-                (self.settings.isolation, may_exceed && !acquired.is_isolated);
+            let isolation = self.settings.isolation;
+            let completes_batch = may_exceed && !acquired.is_isolated;
             let how = Reading { demand, isolation, max_bytes, completes_batch };
             let delivery = Box::pin(Delivery::read(queue, acquired.ranges, how)).await;
             if delivery.ranges.is_empty() {
@@ -244,7 +248,8 @@ pub async fn fetch(
     request: &QueueFetchRequest,
     throttle: &mut FetchThrottle,
 ) -> Result<(QueueFetchResponse, Vec<FileSlice>), Failure> {
-    let (image, group) = (broker.image(), &request.group);
+    let image = broker.image();
+    let group = &request.group;
     require_group(broker, &image, Operation::Read, group)?;
     let mut partitions = Vec::new();
     for &topic_id in request.topics.iter().collect::<BTreeSet<_>>() {
@@ -256,10 +261,12 @@ pub async fn fetch(
         let led = all.filter(|(partition, _)| partition.leader == Some(broker.id));
         partitions.extend(led.map(|(_, partition)| TopicPartition { topic_id, partition }));
     }
-    let (settings, random) = (settings_of(broker, &image, group), broker.tasks.random_seed());
+    let settings = settings_of(broker, &image, group);
+    let random = broker.tasks.random_seed();
     let first = usize::try_from(random >> 32).unwrap_or(0).checked_rem(partitions.len());
     partitions.rotate_left(first.unwrap_or(0));
-    let (holder, lock_ms) = (lease(&request.member, random), lock_ms(&settings, request.lock_ms)?);
+    let holder = lease(&request.member, random);
+    let lock_ms = lock_ms(&settings, request.lock_ms)?;
     let confirmed_gaps = request.confirmed_gaps.as_ref();
     let confirmed_gaps =
         confirmed_gaps.map(|gaps| gaps.iter().map(|gap| (gap.partition, *gap)).collect());
@@ -278,7 +285,8 @@ pub async fn fetch(
         protocol: Protocol::Native,
     };
     let fetched = fetch.run(throttle).await;
-    let (mut response, mut payload) = (QueueFetchResponse::default(), Vec::new());
+    let mut response = QueueFetchResponse::default();
+    let mut payload = Vec::new();
     (response.lease, response.lock_ms) = (holder, u32::try_from(lock_ms).unwrap_or(u32::MAX));
     response.needs_heartbeat = !fetched.unstarted.is_empty();
     response.metadata_index = broker.image().metadata_index();

@@ -27,8 +27,9 @@ fn resource(scope: &str) -> Option<Resource<'_>> {
 
 /// The topic whose ACLs govern reading. It is `None` for a subject of no topic, whose shared types all readers need.
 fn resource_to_read<'a>(image: &Image, scope: &'a str) -> Option<Resource<'a>> {
-    resource(scope)
-        .filter(|it| subject::topic_of(scope).is_some() || image.topic(it.name).is_some())
+    resource(scope).filter(|resource| {
+        subject::topic_of(scope).is_some() || image.topic(resource.name).is_some()
+    })
 }
 
 impl Call<'_> {
@@ -37,8 +38,12 @@ impl Call<'_> {
             Some(resource) => self.broker.require(operation, resource),
             None => self.broker.require(Operation::Alter, CLUSTER),
         };
-        let may_alter = |it| {
-            self.broker.caller().may(self.broker.image().access(), Operation::AlterConfigs, it)
+        let may_alter = |resource| {
+            self.broker.caller().may(
+                self.broker.image().access(),
+                Operation::AlterConfigs,
+                resource,
+            )
         };
         match call {
             // As with the settings of a topic, who may change them may see them.
@@ -75,13 +80,15 @@ impl Call<'_> {
     }
 
     pub(super) fn may_register(&self, scope: &str) -> bool {
-        resource(scope)
-            .is_some_and(|it| self.broker.may(&self.broker.image(), Operation::Write, it))
+        resource(scope).is_some_and(|resource| {
+            self.broker.may(&self.broker.image(), Operation::Write, resource)
+        })
     }
 
     pub(super) fn may_configure(&self, scope: &str) -> bool {
-        resource(scope)
-            .is_some_and(|it| self.broker.may(&self.broker.image(), Operation::AlterConfigs, it))
+        resource(scope).is_some_and(|resource| {
+            self.broker.may(&self.broker.image(), Operation::AlterConfigs, resource)
+        })
     }
 }
 
@@ -138,12 +145,10 @@ async fn reaches_visible_subject(
         if versions.iter().any(|version| is_visible(&version.subject)) {
             return Ok(true);
         }
-        pending.extend(
-            versions.iter().map(|it| Relation::Referencing {
-                subject: it.subject.clone(),
-                version: it.version,
-            }),
-        );
+        pending.extend(versions.iter().map(|version| Relation::Referencing {
+            subject: version.subject.clone(),
+            version: version.version,
+        }));
     }
     Ok(false)
 }
@@ -157,6 +162,7 @@ fn is_deleted(code: ErrorCode) -> bool {
 pub fn visibility(broker: &Guarded) -> impl Fn(&str) -> bool {
     let image = broker.image();
     move |scope| {
-        resource_to_read(&image, scope).is_none_or(|it| broker.may(&image, Operation::Describe, it))
+        resource_to_read(&image, scope)
+            .is_none_or(|resource| broker.may(&image, Operation::Describe, resource))
     }
 }

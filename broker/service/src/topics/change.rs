@@ -30,7 +30,7 @@ pub async fn alter_topic(
 }
 
 async fn alter(broker: Guarded, request: AlterTopicRequest) -> Result<AlterTopicResponse, Failure> {
-    // Before any value is read.
+    // The ACL is checked before any value is read.
     broker.require(Operation::AlterConfigs, topic(&request.name))?;
     if broker.image().real_name(&request.name) == AUDIT_TOPIC {
         let message = "clients cannot change the audit topic; the nodes' settings `audit_retention` \

@@ -138,8 +138,10 @@ fn decoded_copy(Readable { mut record, key, value }: Readable) -> ConsumedRecord
 
 fn size(record: &ConsumedRecord) -> usize {
     let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
-    let headers =
-        record.headers.iter().map(|it| size_of_val(it) + it.key.len() + length(&it.value));
+    let headers = record
+        .headers
+        .iter()
+        .map(|header| size_of_val(header) + header.key.len() + length(&header.value));
     length(&record.key) + length(&record.value) + headers.sum::<usize>()
 }
 

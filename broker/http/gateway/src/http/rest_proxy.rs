@@ -162,7 +162,8 @@ async fn write(
     parts: &Parts,
     body: Body,
 ) -> Result<Written, ApiError> {
-    let (format, mut write) = (format_of(parts)?, write_of(topic.to_owned(), &mut target, parts)?);
+    let format = format_of(parts)?;
+    let mut write = write_of(topic.to_owned(), &mut target, parts)?;
     // The Strimzi bridge would respond before the records are written.
     target.flag("async")?;
     target.finish()?;
@@ -200,9 +201,9 @@ async fn write(
         write.schema = choice(value_schema_id);
     }
     let results = call.produce(write).await?.results.into_iter();
-    let offsets = results.map(|it| Placed {
-        partition: it.partition,
-        offset: it.offset,
+    let offsets = results.map(|result| Placed {
+        partition: result.partition,
+        offset: result.offset,
         error_code: (),
         error: (),
     });
@@ -290,7 +291,8 @@ pub(crate) fn parse(body: &[u8], format: Format) -> Result<Parsed, ApiError> {
     if objects.len() > RECORDS_MAX {
         return Err(too_many());
     }
-    let (mut records, mut headers) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut headers = 0;
     for (index, object) in objects.into_iter().enumerate() {
         let record = parse_record(object, format);
         let record = record.map_err(|why| unprocessable(format!("record {index}: {why}")))?;
@@ -304,8 +306,10 @@ pub(crate) fn parse(body: &[u8], format: Format) -> Result<Parsed, ApiError> {
         records.iter().any(|record| record.key.is_some()),
         records.iter().any(|record| record.value.is_some()),
     ];
-    let (key, key_id) = (envelope.key_schema, envelope.key_schema_id);
-    let (value, value_id) = (envelope.value_schema, envelope.value_schema_id);
+    let key = envelope.key_schema;
+    let key_id = envelope.key_schema_id;
+    let value = envelope.value_schema;
+    let value_id = envelope.value_schema_id;
     Ok(Parsed {
         key_schema: parse_schema(format, Part::Key, key, key_id, has_keys)?,
         value_schema: parse_schema(format, Part::Value, value, value_id, has_values)?,
@@ -347,7 +351,8 @@ fn parse_record(json: &RawValue, format: Format) -> Result<InputRecord, String> 
         return Err("`timestamp` must be milliseconds since 1970".to_owned());
     }
     let header = |json: &RawValue| {
-        let Header { key, value } = serde_json::from_str(json.get()).map_err(|it| explain(&it))?;
+        let Header { key, value } =
+            serde_json::from_str(json.get()).map_err(|error| explain(&error))?;
         Ok(RecordHeader { key, value: bytes(value, Format::Binary, "the value of a header")? })
     };
     Ok(InputRecord {

@@ -10,7 +10,8 @@ use crate::Node;
 
 /// Runs until `shutdown`.
 pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
-    let (mut polled, mut known) = (node.monitor.polled.subscribe(), FullBrokers::default());
+    let mut polled = node.monitor.polled.subscribe();
+    let mut known = FullBrokers::default();
     let watching = async {
         while polled.changed().await.is_ok() {
             let full = node.full_brokers();

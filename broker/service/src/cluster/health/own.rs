@@ -105,8 +105,8 @@ fn findings(broker: &Broker, checked: Option<&Checked>) -> Vec<HealthFinding> {
         add(Verdict::Bad, withdrawal.reason().to_owned());
     }
     if let Some(ms) = broker.clock.offset_ms().filter(|ms| ms.unsigned_abs() > OFFSET_MS_MAX) {
-        let (seconds, side) =
-            (ms.unsigned_abs() / 1000, if ms > 0 { "ahead of" } else { "behind" });
+        let seconds = ms.unsigned_abs() / 1000;
+        let side = if ms > 0 { "ahead of" } else { "behind" };
         let cure = "it uses their time until you correct it";
         add(Verdict::Good, format!("its clock is {seconds} s {side} those of other nodes; {cure}"));
     }
@@ -138,7 +138,8 @@ fn findings(broker: &Broker, checked: Option<&Checked>) -> Vec<HealthFinding> {
 
 fn disk(broker: &Broker) -> Vec<HealthFinding> {
     let evidence = broker.monitor.evidence();
-    let (wait_ms, denied) = (evidence.disk.wait_ms(), evidence.denied_files);
+    let wait_ms = evidence.disk.wait_ms();
+    let denied = evidence.denied_files;
     let recent_ms = INTERVALS_MAX * broker.monitor.timing.stall_ms;
     let failed_read =
         evidence.read_failed_ms.filter(|ms| broker.clock.monotonic_ms() - ms <= recent_ms);
@@ -161,11 +162,13 @@ fn disk(broker: &Broker) -> Vec<HealthFinding> {
 fn commits(broker: &Broker, views: &[Arc<PartitionView>]) -> Option<HealthFinding> {
     let uncommitted = views.iter().filter_map(|view| {
         // The end is read first, so that a commit in between cannot look like a stall.
-        let (end, committed) = (view.reader.log_end_offset(), view.high_watermark());
+        let end = view.reader.log_end_offset();
+        let committed = view.high_watermark();
         let is_waiting = committed < end && view.leader_epoch(None).is_ok();
         is_waiting.then_some((view.id, committed))
     });
-    let (uncommitted, stall_ms) = (uncommitted.collect(), broker.monitor.timing.stall_ms);
+    let uncommitted = uncommitted.collect();
+    let stall_ms = broker.monitor.timing.stall_ms;
     let now_ms = broker.clock.monotonic_ms();
     if views.iter().filter(|view| view.has_failed_read.swap(false, Relaxed)).count() > 0 {
         broker.monitor.evidence().read_failed_ms = Some(now_ms);
