@@ -335,8 +335,8 @@ impl Admin {
         self.ask_about_itself(broker, &request).await
     }
 
-    /// One broker's verdict on the whole cluster. That of release 0.5.0 has no names and no cures, so it
-    /// is taken only if no other broker gives a better one.
+    /// One broker's verdict on the whole cluster. The verdict of a 0.5.0 broker has no names and no
+    /// advice, so it is taken only if no other broker gives a better one.
     pub(crate) async fn describe_health(
         &self,
         metadata: &MetadataResponse,
@@ -462,8 +462,8 @@ impl Admin {
         call.read(&call.locate(broker).await?, request).await
     }
 
-    /// Where to ask a broker about itself. One that waits for the cluster's metadata names no broker, not even itself, and that
-    /// is when an operator asks.
+    /// Where to ask a broker about itself. A broker that waits for the cluster's metadata names no
+    /// broker, not even itself, and that is when an operator asks.
     async fn locate(&self, broker: Option<BrokerId>) -> Result<Target, AdminError> {
         let Some(id) = broker else { return Ok(Target::Any) };
         if self.cluster.metadata().addresses().next().is_some() {

@@ -146,7 +146,8 @@ impl Client {
         user: Option<ActForRequest>,
         actor: Option<AuditActor>,
     ) -> Result<Self, ConnectError> {
-        let (act_for, actor) = (user.map(Arc::new), actor.map(DeclareActorRequest::new));
+        let act_for = user.map(Arc::new);
+        let actor = actor.map(DeclareActorRequest::new);
         let actor = actor.map(Arc::new);
         Self::open(Settings { config, security, act_for, actor, ..Settings::default() }).await
     }

@@ -101,7 +101,8 @@ pub(crate) struct Cluster {
     pub(crate) outage: Outage,
 }
 
-// Programs use a `Client` inside of `catch_unwind`. Only the configuration of TLS lacks this, and it never changes.
+// Programs use a `Client` inside of `catch_unwind`. Only the TLS configuration lacks this trait,
+// and it never changes.
 impl std::panic::RefUnwindSafe for Cluster {}
 
 impl Cluster {
@@ -418,7 +419,7 @@ impl Cluster {
             let metadata = self.metadata();
             match metadata.controller.and_then(|id| metadata.broker(id)) {
                 Some(controller) if matches!(target, Target::Controller) => controller == address,
-                _ => metadata.addresses().any(|it| it == address),
+                _ => metadata.addresses().any(|known| known == address),
             }
         };
         let was_chosen = is_chosen();
@@ -486,7 +487,8 @@ impl Cluster {
         deadline: Instant,
         attempt: impl Fn() -> F,
     ) -> Result<T, RequestError> {
-        let (mut backoff, mut earlier) = (self.backoff(), None);
+        let mut backoff = self.backoff();
+        let mut earlier = None;
         loop {
             let error = match attempt().await {
                 Ok(answer) => return Ok(answer),

@@ -188,7 +188,8 @@ impl Connection {
         payload: Vec<Bytes>,
         deadline: Instant,
     ) -> Result<(), RequestError> {
-        let (api, correlation) = (R::API, self.correlation());
+        let api = R::API;
+        let correlation = self.correlation();
         let mut frame = Self::request_frame(api, correlation, request, payload)?;
         let (written, is_written) = oneshot::channel();
         frame.written = Some(written);
@@ -291,7 +292,8 @@ impl Connection {
     }
 
     fn timed_out(&self, api: Api, begun: Instant, sent: bool) -> RequestError {
-        let (address, after) = (self.address.clone(), begun.elapsed());
+        let address = self.address.clone();
+        let after = begun.elapsed();
         RequestError::TimedOut { address, api: api.name(), after, sent }
     }
 

@@ -33,7 +33,7 @@ const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PriorAttempts {
     Settled,
-    /// One of them may still be carried out.
+    /// An earlier attempt may still be carried out.
     InDoubt,
 }
 

@@ -40,7 +40,8 @@ pub enum ConnectError {
     /// The broker does not take the client for the user that it logs in as.
     #[error("{address} rejected the credentials of {user:?}: {reason}")]
     LoginRefused { address: Arc<str>, user: Arc<str>, reason: Arc<str> },
-    /// The broker refuses what a provider of credentials gives now, and has accepted what it gave before.
+    /// The broker refuses the credentials that the provider gives now, and has accepted the
+    /// provider's earlier ones.
     #[error("{address} no longer accepts the credentials of {user:?}: {reason}; replace them")]
     CredentialsOutdated { address: Arc<str>, user: Arc<str>, reason: Arc<str> },
     /// The provider of credentials has failed.

@@ -120,11 +120,12 @@ pub struct GroupConsumer {
 #[derive(Debug)]
 struct OwnedPartition {
     topic: Arc<str>,
-    /// The program has processed the records below it: it has polled again, or committed them.
+    /// The program has processed the records below this offset: it has polled again, or committed
+    /// them.
     processed: Offset,
     /// The last offset sent to be committed; `None` also after a failure.
     asked: Option<Offset>,
-    /// The same, once the commit is confirmed.
+    /// The last offset whose commit is confirmed.
     committed: Option<Offset>,
 }
 
@@ -168,8 +169,8 @@ impl GroupConsumer {
             sequence: 0,
         };
         let (commits, queue) = mpsc::channel(COMMITS_QUEUED_MAX);
-        let (generation, commit_failed) =
-            (CommitGeneration::default(), Arc::<AtomicBool>::default());
+        let generation = CommitGeneration::default();
+        let commit_failed = Arc::<AtomicBool>::default();
         let committer = Committer {
             group: config.group.clone(),
             member: id.clone(),
@@ -268,8 +269,9 @@ impl GroupConsumer {
     /// Tells the current epoch at each call. A member that has lost its partitions gets no new one before the next poll.
     pub(crate) fn member_source(&self) -> impl Fn() -> GroupMember + use<> {
         self.is_transactional.store(true, Ordering::Relaxed);
-        let (id, membership, config) =
-            (self.id.clone(), self.membership.clone(), self.config.clone());
+        let id = self.id.clone();
+        let membership = self.membership.clone();
+        let config = self.config.clone();
         move || GroupMember {
             member: id.to_string(),
             epoch: membership.borrow().epoch,

@@ -166,7 +166,9 @@ impl Login {
             Credential::Password { user, .. } => user.as_str(),
             Credential::Token(_) => "the token's holder",
         };
-        let (address, user, reason) = (address.clone(), user.into(), reason.into());
+        let address = address.clone();
+        let user = user.into();
+        let reason = reason.into();
         let may_change = matches!(self.credentials.0, Origin::Provider(_));
         if may_change && self.has_succeeded.load(Ordering::Relaxed) {
             ConnectError::CredentialsOutdated { address, user, reason }

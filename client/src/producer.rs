@@ -180,7 +180,8 @@ impl Producer {
                 None if oldest.is_sent && waited >= UNANSWERED_AFTER => unanswered(waited),
                 None => return None,
             };
-            let (topic, partition) = (queue.topic.clone(), queue.partition);
+            let topic = queue.topic.clone();
+            let partition = queue.partition;
             let maybe_written = oldest.maybe_written || oldest.is_sent;
             Some((waited, ProduceError::Request { topic, partition, source, maybe_written }))
         });

@@ -164,7 +164,8 @@ async fn run_sessions<F: Format, T>(
     let name =
         config.instance.clone().unwrap_or_else(|| format!("{:016x}", crate::tasks::random_u64()));
     let id = format!("{}-{name}", config.group);
-    let (mut backoff, mut if_stopped) = (client.cluster.backoff(), Ok(()));
+    let mut backoff = client.cluster.backoff();
+    let mut if_stopped = Ok(());
     loop {
         let opening = Committer::open(client, config, guarantee, &id);
         let Some(committer) = stopping.run_until_cancelled(opening).await else {

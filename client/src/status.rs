@@ -14,7 +14,7 @@ use crate::{
     error::{ConsumeError, RequestError},
 };
 
-/// Within the usual timeouts of readiness probes.
+/// This is shorter than the usual timeouts of readiness probes.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// What [`Client::status`](crate::Client::status) has found. It prints as one line.
@@ -74,7 +74,8 @@ struct Failures {
 impl Outage {
     /// Takes the outcome of a request that was offered to every broker. A refusal is a response too.
     pub(crate) fn note(&self, error: Option<&RequestError>) {
-        let (mut failures, now) = (self.failures(), Instant::now());
+        let mut failures = self.failures();
+        let now = Instant::now();
         let Some(last) = error.filter(|it| it.code().is_none() && it.is_retriable()) else {
             *failures = None;
             return;

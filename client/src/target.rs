@@ -271,7 +271,8 @@ pub(crate) async fn connect_from(
     }
     let target = Target::open(resolve(&Flags::default(), environment, None)?)?;
     let deadline = Instant::now() + config.request_timeout;
-    let (mut backoff, mut has_warned) = (Backoff::new(config.retry_schedule()), false);
+    let mut backoff = Backoff::new(config.retry_schedule());
+    let mut has_warned = false;
     let has_user = target.login.is_some() || target.choice.identity.is_some();
     let may_pass = |error: &TargetError| {
         error.is_retriable()
@@ -336,7 +337,8 @@ fn is_tls_failure(error: &ConnectError) -> bool {
 /// During the rotation of a CA, one side trusts a certificate more than the other.
 fn share_a_ca(one: &Security, other: &Security) -> bool {
     one.trusted_pem().zip(other.trusted_pem()).is_some_and(|(one, other)| {
-        one.split_inclusive("-----END CERTIFICATE-----\n").any(|it| other.contains(it))
+        one.split_inclusive("-----END CERTIFICATE-----\n")
+            .any(|certificate| other.contains(certificate))
     })
 }
 

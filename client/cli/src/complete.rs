@@ -28,7 +28,8 @@ pub(crate) fn answer_shell() {
 /// The script that makes a shell ask this program.
 pub(crate) fn script(shell: Shell) -> Result<Vec<u8>, CliError> {
     let failed = |error: String| CliError::error(format!("cannot write the script: {error}"));
-    let (shells, name) = (Shells::builtins(), shell.to_string());
+    let shells = Shells::builtins();
+    let name = shell.to_string();
     let completer = shells.completer(&name).ok_or_else(|| failed(format!("{name} is unknown")))?;
     let mut script = Vec::new();
     completer

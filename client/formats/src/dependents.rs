@@ -78,8 +78,9 @@ impl Dependents {
         let Some(mirrors) = &self.mirrors else {
             return Some("may be mirrored; the mirrors could not be listed".to_owned());
         };
-        let mirror =
-            mirrors.iter().find(|mirror| mirror.topics.iter().any(|it| it.name == topic))?;
+        let mirror = mirrors
+            .iter()
+            .find(|mirror| mirror.topics.iter().any(|mirrored| mirrored.name == topic))?;
         Some(format!("is a copy that mirror `{}` maintains", mirror.name))
     }
 }

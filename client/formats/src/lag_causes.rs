@@ -48,9 +48,10 @@ pub struct Cause {
 /// What the brokers know of a group's unread records.
 #[derive(Debug, Default)]
 struct Facts {
-    /// The partitions that have some, with the age of the oldest.
+    /// The partitions that have unread records, with the age of the oldest.
     unread_ms: BTreeMap<TopicPartition, u64>,
-    /// Those of them in which the group has read everything before an open transaction.
+    /// The partitions with unread records in which the group has read everything before an open
+    /// transaction.
     held: BTreeMap<TopicPartition, Transaction>,
     /// For each member, the quota that has throttled it.
     throttled: Vec<Option<u64>>,
@@ -98,7 +99,9 @@ async fn commit_ages_ms(
     let offsets = admin.fetch_offsets(&group.group, None).await.ok()?.into_iter();
     Some(
         offsets
-            .filter_map(|it| Some((it.partition, age_ms(it.outcome.ok()??.committed_ms))))
+            .filter_map(|fetched| {
+                Some((fetched.partition, age_ms(fetched.outcome.ok()??.committed_ms)))
+            })
             .collect(),
     )
 }
@@ -108,8 +111,9 @@ async fn held(
     behind: &BTreeMap<TopicPartition, PartitionLag>,
 ) -> Option<BTreeMap<TopicPartition, Transaction>> {
     let mut open = admin.open_transactions().await.ok()?.transactions;
-    open.retain(|it| {
-        behind.contains_key(&it.partition) && age_ms(it.started_ms) >= TRANSACTION_AGE_MS_MIN
+    open.retain(|transaction| {
+        behind.contains_key(&transaction.partition)
+            && age_ms(transaction.started_ms) >= TRANSACTION_AGE_MS_MIN
     });
     if open.is_empty() {
         return None;
@@ -125,8 +129,9 @@ async fn held(
     let (stable, listed) =
         tokio::join!(committed_view.list_offsets(&questions), admin.list_transactions());
     let listed = listed.map_or_default(|list| list.transactions).into_iter();
-    let ids: BTreeMap<_, _> =
-        listed.map(|it| (it.producer.producer_id, it.transactional_id)).collect();
+    let ids: BTreeMap<_, _> = listed
+        .map(|transaction| (transaction.producer.producer_id, transaction.transactional_id))
+        .collect();
     let held = open.into_iter().zip(stable.ok()?).filter_map(|((partition, open), stable)| {
         let lag = &behind[&partition];
         let id = ids.get(&open.producer.producer_id).cloned();
@@ -178,7 +183,7 @@ fn judge(group: &DescribeGroupResponse, facts: &Facts) -> Vec<Cause> {
     }
     let throttled = group.members.iter().zip(&facts.throttled);
     let throttled: BTreeSet<_> =
-        throttled.filter_map(|(it, rate)| Some((&it.client_id, (*rate)?))).collect();
+        throttled.filter_map(|(member, rate)| Some((&member.client_id, (*rate)?))).collect();
     for (client, rate) in &throttled {
         let text = format!(
             "client {client:?} is throttled by a quota of {}/s for each broker",

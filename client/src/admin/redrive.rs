@@ -51,7 +51,8 @@ pub struct Redrive {
 pub struct Redriven {
     /// Their records are available again, at the same offsets.
     pub requeued: u64,
-    /// The requeued ones that may not have failed, because the group has merged ranges of kept records.
+    /// The requeued records that may not have failed, because the group has merged ranges of kept
+    /// records.
     pub uncertain: u64,
     /// Their records were in the queue already.
     pub unchanged: u64,
@@ -59,9 +60,10 @@ pub struct Redriven {
     pub republished: u64,
     /// Their records are deleted, or the group no longer reads the topic. They stay pending.
     pub missing: u64,
-    /// The missing ones that [`Redrive::republish`] would recover.
+    /// The missing records that [`Redrive::republish`] would recover.
     pub republishable: u64,
-    /// The missing ones that it would recover once the group reads their topics.
+    /// The missing records that [`Redrive::republish`] would recover once the group reads their
+    /// topics.
     pub of_other_topics: u64,
     /// They were given up, because of [`Redrive::forget_missing`].
     pub forgotten: u64,
@@ -121,7 +123,8 @@ impl Admin {
         what: &Redrive,
     ) -> Result<Redriven, RedriveError> {
         let marks = !what.dry_run;
-        let (mut recovered, mut seen) = (Recovered::default(), BTreeSet::new());
+        let mut recovered = Recovered::default();
+        let mut seen = BTreeSet::new();
         while let Some(chunk) = letters.next(what.again).await? {
             if seen.len() > REMEMBERED_MAX {
                 (seen, recovered.done) = Default::default();
@@ -132,8 +135,8 @@ impl Admin {
                 (what.key.is_none() || what.key == record.key) && seen.insert(place(letter))
             });
             if marks && letters.room() <= chunk.letters.len() {
-                let (mut plan, dry) =
-                    (Recovered::default(), Redrive { dry_run: true, ..what.clone() });
+                let mut plan = Recovered::default();
+                let dry = Redrive { dry_run: true, ..what.clone() };
                 sources.recover(&wanted, &dry, &mut plan).await?;
                 let is_done = |it: Place| plan.done.contains(&it) || recovered.done.contains(&it);
                 if !letters.has_room(&chunk, &chunk.settled(|letter| is_done(place(letter)))) {
@@ -163,9 +166,12 @@ impl Admin {
         let mut sources = Sources::new(self, group, &described).await?;
         // First, so that the letter of a record that fails again stays pending.
         let letters = Letters::open(self, group, None).await;
-        let (mut counts, mut done, mut outcome) = (Redriven::default(), BTreeSet::new(), Ok(()));
+        let mut counts = Redriven::default();
+        let mut done = BTreeSet::new();
+        let mut outcome = Ok(());
         for (id, offsets) in records {
-            let (name, list) = (group.to_owned(), offsets.iter().copied().collect());
+            let name = group.to_owned();
+            let list = offsets.iter().copied().collect();
             let mut request = ChangeQueueRecordsRequest::new(name, id, RecordChange::Requeue, list);
             (request.dry_run, request.ends_delays) = (dry_run, true);
             let response = match self.change_queue_records(request).await {

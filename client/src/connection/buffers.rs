@@ -11,7 +11,7 @@ const FRAME_BYTES_MIN: usize = 64 << 10;
 const AHEAD_BYTES: usize = 4 << 10;
 /// The most that one connection's kept buffers hold.
 const KEPT_BYTES_MAX: usize = 16 << 20;
-/// A connection that receives nothing for so long frees them.
+/// A connection that receives nothing for this long frees its kept buffers.
 pub(super) const IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// The unused ends of earlier buffers, oldest first, each with the size of the whole buffer.

@@ -34,7 +34,8 @@ pub(super) async fn run(mut stream: Reader, pending: Arc<Pending>, stop: Cancell
 /// Reads frames until that fails; returns the reason.
 async fn read_frames(stream: &mut Reader, pending: &Pending) -> String {
     let mut decoder = FrameDecoder::new(FRAME_BYTES_MAX);
-    let (mut buffer, mut buffers) = (BytesMut::new(), Buffers::default());
+    let mut buffer = BytesMut::new();
+    let mut buffers = Buffers::default();
     loop {
         match decoder.decode(&mut buffer) {
             Ok(Some(frame)) => {

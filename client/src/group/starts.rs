@@ -213,7 +213,8 @@ impl Finder {
             StartAt::Earliest => OffsetSpec::Earliest,
             StartAt::Latest => OffsetSpec::Latest,
             StartAt::Error => {
-                let (group, topic) = (self.config.group.clone(), topic.clone());
+                let group = self.config.group.clone();
+                let topic = topic.clone();
                 let partition = first.partition;
                 return Err(GroupError::NothingCommitted { group, topic, partition });
             }

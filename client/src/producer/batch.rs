@@ -47,12 +47,13 @@ pub(super) struct QueuedBatch {
     pub(super) outcome: Arc<Outcome>,
     pub(super) guarantee: Guarantee,
     pub(super) opened: Instant,
-    /// Bytes that it takes in the producer's buffer.
+    /// The bytes that the batch takes in the producer's buffer.
     pub(super) charged_bytes: usize,
     pub(super) record_count: u32,
-    /// The number it was sent with. It keeps that as long as it may have been written.
+    /// The number that the batch was sent with. The batch keeps it for as long as it may have been
+    /// written.
     pub(super) number: Option<BatchNumber>,
-    /// An earlier attempt may have written it.
+    /// Whether an earlier attempt may have written the batch.
     pub(super) maybe_written: bool,
     pub(super) last_error: Option<Arc<RequestError>>,
 }

@@ -26,8 +26,8 @@ pub struct DeletedJobs {
 #[derive(Debug, Default)]
 pub(super) struct Gaps {
     state: Mutex<State>,
-    /// Whether one has arrived since a call last returned, in which case no call waits. Older gaps end no
-    /// wait, because an application need not take them.
+    /// Whether a gap has arrived since a call last returned, in which case no call waits. Older
+    /// gaps end no wait, because an application need not take them.
     has_news: watch::Sender<bool>,
 }
 

@@ -16,8 +16,8 @@ use crate::{
 };
 
 const TRANSACTION_INTERVAL: Duration = Duration::from_millis(100);
-/// It outlasts a failover. A transaction is open only while it is written, but one of a killed process holds back the readers of
-/// its output for this long.
+/// This timeout outlasts a failover. A transaction is open only while it is written, but the
+/// transaction of a killed process holds back the readers of its output for this long.
 const TRANSACTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) type Partition = (Arc<str>, PartitionIndex);
@@ -27,7 +27,8 @@ pub(super) type Offsets = BTreeMap<Partition, Offset>;
 #[derive(Debug, Default)]
 pub(super) struct Finished {
     pub(super) outputs: Vec<Output>,
-    /// For each partition of the member, the offset after the records that these and all earlier outputs are of.
+    /// For each partition of the member, the offset after the last input record of these outputs
+    /// and of all earlier ones.
     pub(super) offsets: Offsets,
 }
 
@@ -131,8 +132,10 @@ impl Committer {
                 telemetry::committed(group, began.elapsed(), outcome.is_ok());
                 match outcome {
                     Ok(()) => {
-                        refused.retain(|it| {
-                            offsets.get(&it.partition).is_none_or(|next| it.offset >= *next)
+                        refused.retain(|refusal| {
+                            offsets
+                                .get(&refusal.partition)
+                                .is_none_or(|next| refusal.offset >= *next)
                         });
                         *committed = offsets;
                     }

@@ -21,12 +21,12 @@ use crate::{
 };
 
 const PAUSES: Schedule = Schedule::doubling(Duration::from_millis(100), Duration::from_secs(5));
-/// Of the error's text in a dead letter.
+/// The maximum length of the error's text in a dead letter.
 const REASON_BYTES_MAX: usize = 1024;
 
 pub(super) struct Policy {
     pub(super) attempts: u32,
-    /// For one attempt.
+    /// The time limit of one attempt.
     pub(super) timeout: Duration,
     pub(super) on_failure: OnFailure,
 }
@@ -36,7 +36,7 @@ pub(super) struct Handler<F, Call, T> {
     pub(super) topic: Topic<F>,
     pub(super) group: String,
     pub(super) call: Call,
-    /// The outputs in a `T`.
+    /// Extracts the output records from the handler's result.
     pub(super) collect: fn(T) -> Vec<ProducerRecord>,
     pub(super) policy: Policy,
     pub(super) metrics: HandlerMetrics,
@@ -83,7 +83,7 @@ fn input_of(record: &ConsumedRecord) -> Input {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Processed {
-    /// Its offset may be committed.
+    /// The record's offset may be committed.
     Finished,
     /// The partition was stopped between two attempts.
     Interrupted,
@@ -108,7 +108,8 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
             }
             return Ok(Processed::Finished);
         }
-        let (mut failures, mut backoff) = (0, Backoff::new(PAUSES));
+        let mut failures = 0;
+        let mut backoff = Backoff::new(PAUSES);
         loop {
             let outcome = match self.topic.decode(record).await {
                 Ok(decoded) => self.attempt(decoded).instrument(span.clone()).await,
@@ -117,8 +118,11 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
             };
             let error = match outcome {
                 Ok(records) => {
-                    let output =
-                        |it| Output { record: it, input: input_of(record), is_dead_letter: false };
+                    let output = |produced| Output {
+                        record: produced,
+                        input: input_of(record),
+                        is_dead_letter: false,
+                    };
                     outputs.extend(records.into_iter().map(output));
                     return Ok(Processed::Finished);
                 }
@@ -144,7 +148,8 @@ impl<F: Format, Call: AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T> Handl
     }
 
     async fn attempt(&self, record: Record<F::Value>) -> Result<Vec<ProducerRecord>, BoxError> {
-        let (began, limit) = (Instant::now(), self.policy.timeout);
+        let began = Instant::now();
+        let limit = self.policy.timeout;
         let outcome = timeout_at(began + limit, (self.call)(record)).await;
         self.metrics.seconds.record(began.elapsed());
         let returned = outcome

@@ -37,7 +37,7 @@ struct State {
     /// The offset of the record that was taken last, until it is finished.
     current: Option<Offset>,
     waiting_bytes: usize,
-    /// Those of finished records, until a commit takes them.
+    /// The outputs of finished records, until a commit takes them.
     outputs: Vec<Output>,
 }
 
@@ -82,7 +82,8 @@ impl Lane {
         budget: &Budget,
     ) -> Result<(), RunError> {
         let _ended = self.ended.drop_guard_ref();
-        let (mut outputs, mut turn_began) = (Vec::new(), Instant::now());
+        let mut outputs = Vec::new();
+        let mut turn_began = Instant::now();
         while !self.stop.is_cancelled() {
             if budget.is_spent() {
                 drained.notify_one();

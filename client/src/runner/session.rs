@@ -37,7 +37,8 @@ pub(super) struct Session {
     lane_bytes: usize,
     /// The partitions that the consumer has dropped without a revocation.
     lost: mpsc::UnboundedReceiver<Vec<Partition>>,
-    /// The epoch in which it has lost partitions, perhaps with uncommitted records, until the group takes it back.
+    /// The epoch in which the member has lost partitions, perhaps with uncommitted records. It
+    /// stays set until the group takes the member back.
     cut_off_in: Option<i32>,
 }
 
@@ -84,11 +85,15 @@ impl Session {
         handler: &Handler<F, impl AsyncFn(Record<F::Value>) -> Result<T, BoxError>, T>,
         stopping: &CancellationToken,
     ) -> Result<(), RunError> {
-        let (drained, ending) = (&Notify::new(), &stopping.child_token());
+        let drained = &Notify::new();
+        let ending = &stopping.child_token();
         let (new_lanes, mut arrivals) = mpsc::unbounded_channel::<Arc<Lane>>();
-        let (budget, overdue) = (&Budget::new(), &CancellationToken::new());
+        let budget = &Budget::new();
+        let overdue = &CancellationToken::new();
         let handling = async {
-            let (mut running, mut outcome, mut is_served) = (FuturesUnordered::new(), Ok(()), true);
+            let mut running = FuturesUnordered::new();
+            let mut outcome = Ok(());
+            let mut is_served = true;
             loop {
                 let stop_timeout = async {
                     stopping.cancelled().await;
@@ -159,7 +164,7 @@ impl Session {
             if !revoked.is_empty() {
                 self.hand_over(&revoked, link).await?;
             } else if link.budget.is_spent()
-                || self.commit_interval.is_some_and(|it| committed_at.elapsed() >= it)
+                || self.commit_interval.is_some_and(|interval| committed_at.elapsed() >= interval)
             {
                 committed_at = Instant::now();
                 self.commit(Confirmation::Background, link).await.map_err(End::Commit)?;
@@ -177,8 +182,9 @@ impl Session {
                 link.new_lanes.send(lane.clone()).expect("the receiver outlives the link");
                 OpenLane { lane, is_paused: false }
             });
-            let is_of_lane =
-                |it: &ConsumedRecord| it.partition == partition.1 && it.topic == partition.0;
+            let is_of_lane = |record: &ConsumedRecord| {
+                record.partition == partition.1 && record.topic == partition.0
+            };
             open.lane.push(std::iter::from_fn(|| records.next_if(is_of_lane)));
         }
     }
@@ -248,11 +254,14 @@ impl Session {
             let finished = self.take_finished(link.budget);
             let is_left = |partition| {
                 let lane = self.lanes.get(partition).map(|open| &open.lane);
-                lane.is_some_and(|it| it.stop.is_cancelled() && it.first_with_outputs().is_some())
+                lane.is_some_and(|lane| {
+                    lane.stop.is_cancelled() && lane.first_with_outputs().is_some()
+                })
             };
             let is_last =
                 confirmation == Confirmation::Background || !finished.offsets.keys().any(is_left);
-            let (began, bytes) = (Instant::now(), finished.outputs.iter().map(Output::bytes).sum());
+            let began = Instant::now();
+            let bytes = finished.outputs.iter().map(Output::bytes).sum();
             Box::pin(self.committer.commit(
                 &mut self.consumer,
                 finished,
@@ -268,7 +277,8 @@ impl Session {
     }
 
     fn take_finished(&self, budget: &Budget) -> Finished {
-        let (mut finished, mut bytes) = (Finished::default(), 0);
+        let mut finished = Finished::default();
+        let mut bytes = 0;
         for partition in self.consumer.assignment() {
             let lane = self.lanes.get(&partition).map(|open| &open.lane);
             if let Some(lane) = lane.filter(|_| bytes < budget.limit_bytes()) {

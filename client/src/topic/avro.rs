@@ -34,7 +34,7 @@ pub struct Avro<T> {
     admin: Admin,
     subject: String,
     schema: Schema,
-    /// That of `schema`, once it is registered.
+    /// The id of `schema`, once that is registered.
     id: OnceCell<u32>,
     writers: Mutex<BTreeMap<SchemaKey, Arc<WriterSchema>>>,
     value: PhantomData<fn(T) -> T>,
@@ -114,7 +114,8 @@ impl<T: DeserializeOwned> Avro<T> {
             return Err(FormatError::invalid(format!("schema {} is not Avro", stored.id.id)));
         }
         // A schema has a higher id than those that it refers to, unless they were imported out of order.
-        let (mut due, mut texts) = (BTreeSet::from_iter(stored.dependencies), BTreeMap::new());
+        let mut due = BTreeSet::from_iter(stored.dependencies);
+        let mut texts = BTreeMap::new();
         while let Some(id) = due.pop_first() {
             let imported = self.admin.schema(SchemaKey::Id(id.id), &id.context).await?;
             texts.insert(id, imported.definition.text);

@@ -52,7 +52,9 @@ impl ClientAuthority {
     pub fn parse(trusted: &[u8], strictness: Strictness) -> Result<Self, TrustError> {
         let unusable = |error: &dyn std::error::Error| TrustError::Unusable(error.to_string());
         let listed = certificates(trusted)?;
-        let (mut issuers, mut roots, mut hints) = (Vec::new(), RootCertStore::empty(), Vec::new());
+        let mut issuers = Vec::new();
+        let mut roots = RootCertStore::empty();
+        let mut hints = Vec::new();
         for certificate in &listed {
             let parts = Parts::of(certificate)
                 .ok_or_else(|| TrustError::Unusable("a certificate is malformed".to_owned()))?;

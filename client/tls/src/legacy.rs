@@ -63,8 +63,8 @@ pub fn is_marked_as_ca(certificate: &[u8]) -> Option<bool> {
 }
 
 pub fn is_current(certificate: &[u8], now: UnixTime) -> bool {
-    fields(certificate).is_some_and(|it| {
-        let [from, until] = [it.validity().not_before, it.validity().not_after];
+    fields(certificate).is_some_and(|fields| {
+        let [from, until] = [fields.validity().not_before, fields.validity().not_after];
         (from.to_unix_duration().as_secs()..=until.to_unix_duration().as_secs())
             .contains(&now.as_secs())
     })
@@ -88,14 +88,16 @@ pub fn has_path(
             return false;
         }
         let has_signed = |issuer: &CertificateDer<'_>| is_issuer(issuer, last, algorithms);
-        let is_unconstrained = |it: &CertificateDer<'_>| {
-            webpki::anchor_from_trusted_cert(it).is_ok_and(|it| it.name_constraints.is_none())
+        let is_unconstrained = |issuer: &CertificateDer<'_>| {
+            webpki::anchor_from_trusted_cert(issuer)
+                .is_ok_and(|anchor| anchor.name_constraints.is_none())
         };
         if trusted.iter().any(|it| has_signed(it) && is_unconstrained(it)) {
             return true;
         }
-        let next =
-            intermediates.iter().find(|it| may_issue(it, below) == Some(true) && has_signed(it));
+        let next = intermediates
+            .iter()
+            .find(|issuer| may_issue(issuer, below) == Some(true) && has_signed(issuer));
         let Some(next) = next else { return false };
         last = next;
     }
@@ -104,8 +106,9 @@ pub fn has_path(
 
 fn allows(certificate: &[u8], Usage(wanted): Usage) -> Option<bool> {
     let fields = fields(certificate)?;
-    let is_understood = fields.extensions().into_iter().flatten().all(|it| {
-        UNDERSTOOD.contains(&it.extn_id) || (!it.critical && it.extn_id != NameConstraints::OID)
+    let is_understood = fields.extensions().into_iter().flatten().all(|extension| {
+        UNDERSTOOD.contains(&extension.extn_id)
+            || (!extension.critical && extension.extn_id != NameConstraints::OID)
     });
     let usage = fields.get_extension::<ExtendedKeyUsage>().ok()?;
     Some(
@@ -128,10 +131,11 @@ fn may_issue(certificate: &[u8], below: u8) -> Option<bool> {
 }
 
 fn is_issuer(issuer: &[u8], certificate: &[u8], algorithms: &WebPkiSupportedAlgorithms) -> bool {
-    Parts::of(issuer).zip(Parts::of(certificate)).is_some_and(|(issuer, it)| {
+    Parts::of(issuer).zip(Parts::of(certificate)).is_some_and(|(issuer, issued)| {
         let named =
-            algorithms.all.iter().filter(|known| *known.signature_alg_id() == *it.algorithm);
-        issuer.subject == it.issuer && has_signed(&issuer, named, it.signed, it.signature)
+            algorithms.all.iter().filter(|known| *known.signature_alg_id() == *issued.algorithm);
+        issuer.subject == issued.issuer
+            && has_signed(&issuer, named, issued.signed, issued.signature)
     })
 }
 
@@ -143,8 +147,9 @@ fn has_signed<'a>(
     signature: &[u8],
 ) -> bool {
     let key = SubjectPublicKeyInfoDer::from(signer.key.whole);
-    RawPublicKeyEntity::try_from(&key)
-        .is_ok_and(|key| algorithms.any(|it| key.verify_signature(*it, message, signature).is_ok()))
+    RawPublicKeyEntity::try_from(&key).is_ok_and(|key| {
+        algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok())
+    })
 }
 
 /// Verifies a handshake of TLS 1.2 with the key of a certificate of any version.
@@ -160,7 +165,7 @@ pub fn verify_tls12_signature(
     is_valid.then(HandshakeSignatureValid::assertion).ok_or(CertificateError::BadSignature.into())
 }
 
-/// The same for TLS 1.3.
+/// Like [`verify_tls12_signature`], for TLS 1.3.
 pub fn verify_tls13_signature(
     message: &[u8],
     certificate: &[u8],

@@ -16,7 +16,8 @@ use crate::{
     provider,
 };
 
-/// Whose certificates clients may log in with, which are no members.
+/// The authority whose certificates clients may log in with. Such clients are not members of the
+/// cluster.
 #[derive(Clone, Debug)]
 pub struct ClientAuthority(pub(crate) Arc<dyn ClientCertVerifier>);
 
@@ -45,7 +46,8 @@ impl Authority {
         Ok(config)
     }
 
-    /// For a node to which members connect. Who has no certificate of this authority is refused.
+    /// The configuration of a node to which members connect. A peer without a certificate of this
+    /// authority is refused.
     pub fn member_server(&self, node: u32, now: Duration) -> Result<ServerConfig, AuthorityError> {
         let verifier = WebPkiClientVerifier::builder_with_provider(self.roots(), provider());
         let verifier = verifier.build();

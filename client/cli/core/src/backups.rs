@@ -75,8 +75,11 @@ impl Cluster {
     /// `None`: the directory is no backup.
     async fn load(bucket: &Bucket, id: String) -> Result<Option<Self>, BucketError> {
         let Some(backup) = Backup::load(bucket, &id).await? else { return Ok(None) };
-        let deleted =
-            backup.catalog.topics.iter().filter(|it| it.deleted_ms.is_some() && !it.is_expired);
+        let deleted = backup
+            .catalog
+            .topics
+            .iter()
+            .filter(|topic| topic.deleted_ms.is_some() && !topic.is_expired);
         let loading = stream::iter(deleted).map(async |topic| {
             let cut = ConsistentCut::of_deleted(bucket, &id, topic.id).await?;
             Ok::<_, BucketError>(cut.map(|cut| (topic.id, cut)))
@@ -95,7 +98,8 @@ impl Cluster {
         self.backup.damage().map(ToString::to_string).collect()
     }
 
-    /// Its problems, or else why it may lack topics or records although all that it lists is intact.
+    /// The cluster's [`Self::problems`], or else why the backup may lack topics or records although
+    /// everything that it lists is intact.
     pub fn doubts(&self) -> Vec<String> {
         let why = match self.backup.missing_topics().next() {
             _ if self.backup.damage().next().is_some() => return self.problems(),

@@ -209,7 +209,8 @@ pub(crate) async fn run(session: &Session, args: ApplyArgs) -> Result<Exit, CliE
     let admin = session.admin().await?;
     present::canonicalize(&admin, &mut wanted).await?;
     let planned @ (plan, risks) = &reviewed_plan(session, &admin, &wanted, &args).await?;
-    let (mut report, secrets) = (Applied::new(plan, risks, &args), read_secrets(&plan.steps));
+    let mut report = Applied::new(plan, risks, &args);
+    let secrets = read_secrets(&plan.steps);
     if args.consent.dry_run {
         // A job that only looks for drift need not have the secrets.
         report

@@ -227,7 +227,8 @@ impl Restore {
 
     /// Returns the topics that the broker has described.
     async fn survey(&mut self, planned: &[BackupTopic]) -> Result<Vec<BackupTopic>, CliError> {
-        let (waiting, mut surveyed) = (progress::Status::new(), Vec::new());
+        let waiting = progress::Status::new();
+        let mut surveyed = Vec::new();
         let mut count = 0;
         for topics in pages(planned) {
             waiting.show(format!("inspecting topics: {count} of {}", planned.len()));
@@ -240,7 +241,8 @@ impl Restore {
     }
 
     async fn topics(&mut self, planned: &[BackupTopic]) -> Result<(), CliError> {
-        let (waiting, total) = (progress::Status::new(), planned.len());
+        let waiting = progress::Status::new();
+        let total = planned.len();
         for topics in pages(planned).into_iter().filter(|page| !page.is_empty()) {
             waiting.show(format!("restoring topics: {} of {total}", self.report.topics.len()));
             let restored = self.step(RestoreStep::Topics { topics }).await?;
@@ -255,8 +257,11 @@ impl Restore {
     /// A running group would jump to the end of a restored topic before it could be given its offsets.
     async fn refuse_running_groups(&mut self, topic: Option<TopicId>) -> Result<(), CliError> {
         let all = self.admin.list_groups().await?.groups;
-        let groups: Vec<_> =
-            all.into_iter().filter(|it| it.members > 0).map(|it| it.group).collect();
+        let groups: Vec<_> = all
+            .into_iter()
+            .filter(|summary| summary.members > 0)
+            .map(|summary| summary.group)
+            .collect();
         let mut affected = Vec::new();
         for partition in (0..self.group_partitions).filter(|_| !groups.is_empty()) {
             let step = RestoreStep::SurveyGroups { partition, topic, groups: groups.clone() };
@@ -274,7 +279,8 @@ impl Restore {
     }
 
     async fn groups(&mut self, topic: Option<TopicId>) -> Result<(), CliError> {
-        let (waiting, total) = (progress::Status::new(), self.group_partitions);
+        let waiting = progress::Status::new();
+        let total = self.group_partitions;
         for partition in 0..total {
             waiting.show(format!("restoring group offsets: part {} of {total}", partition + 1));
             let response = self.step(RestoreStep::Groups { partition, topic }).await?;
@@ -316,7 +322,9 @@ async fn send(
 
 /// Divides topics among steps. There is at least one page, so that a survey always finds a cut.
 fn pages(planned: &[BackupTopic]) -> Vec<Vec<(TopicId, String)>> {
-    let (mut pages, mut page, mut partitions) = (Vec::new(), Vec::new(), 0);
+    let mut pages = Vec::new();
+    let mut page = Vec::new();
+    let mut partitions = 0;
     for topic in planned {
         let size = topic.partitions.max(1);
         if !page.is_empty() && partitions + size > STEP_PARTITIONS {
@@ -401,8 +409,8 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
         return restore.end(session).await;
     }
     if !args.consent.yes {
-        let (topics, source) =
-            (quantity::counted(planned.len() as u64, "topic"), &restore.report.source);
+        let topics = quantity::counted(planned.len() as u64, "topic");
+        let source = &restore.report.source;
         let seen = quantity::ago(catalog_ms, session::now_ms());
         output::note(format_args!("This restores {topics} of cluster {source}, last seen {seen}."));
         let left_out = surveyed.iter().map(|topic| topic.left_out).sum();
@@ -410,7 +418,8 @@ pub(crate) async fn cluster(session: &Session, args: ClusterArgs) -> Result<Exit
         restore.report.note_findings();
     }
     args.consent.obtain(&Question::new(session, &restore.admin, "Restore?"))?;
-    // First, or a producer could register a schema under an id that restored records use.
+    // Schemas come first, or a producer could register a schema under an id that restored records
+    // use.
     restore.report.schema_versions = restore.step(RestoreStep::Schemas).await?.restored;
     // A later restore of this cluster must know the ids that are now reserved, to reserve other ones.
     if let Err(why) =
@@ -435,8 +444,10 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     let metadata = restore.admin.newest_metadata(None).await?;
     let is_own =
         args.from.is_none_or(|from| from.trim_end_matches('/').ends_with(&metadata.cluster_id));
-    let live =
-        metadata.topics.iter().find(|it| it.name == args.name || it.id.to_string() == args.name);
+    let live = metadata
+        .topics
+        .iter()
+        .find(|topic| topic.name == args.name || topic.id.to_string() == args.name);
     let prefers_cut = !latest && at.is_none();
     let names: Vec<_> = live.iter().map(|it| &*it.name).chain([GROUPS_TOPIC]).collect();
     let age = Duration::from_millis(at.map_or(0, |at_ms| session::now_ms().abs_diff(at_ms)));

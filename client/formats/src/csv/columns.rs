@@ -103,8 +103,9 @@ impl Columns {
         };
         if record.value.is_some() {
             let named = self.all.iter().filter(|column| matches!(column, Column::Field(_)));
-            let unseen =
-                self.unseen.get_or_insert_with(|| named.map(|it| it.name().to_owned()).collect());
+            let unseen = self
+                .unseen
+                .get_or_insert_with(|| named.map(|column| column.name().to_owned()).collect());
             unseen.retain(|name| fields.get(name).is_none());
         }
         let time = jiff::Timestamp::from_millisecond(record.timestamp_ms).ok();

@@ -66,7 +66,7 @@ pub(super) enum Change {
     ImportSchema(Entry),
     RegisterSchema {
         subject: String,
-        /// The number that it is expected to get.
+        /// The version number that the schema is expected to get.
         version: u32,
         definition: SchemaDefinition,
         /// Whether the plan lets the subject accept schemas that it refuses now.
@@ -85,7 +85,7 @@ pub(super) enum Change {
     /// A deletion takes all the user's ACLs, so its `denials` are added again with it.
     DeleteUser {
         name: String,
-        /// They tell it from an earlier user of that name.
+        /// The user's salts, which tell it from an earlier user of that name.
         salts: Vec<String>,
         denials: Vec<Rule>,
     },

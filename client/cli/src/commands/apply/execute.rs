@@ -67,7 +67,8 @@ impl Execution<'_> {
             // A schema may refer to the one before it.
             let is_ordered = matches!(stage[0].stage, Stage::Schemas | Stage::SchemaDeletions);
             let in_flight = if is_ordered { 1 } else { REQUESTS_IN_FLIGHT };
-            let (admin, mode) = (self.admin, self.defaults_mode);
+            let admin = self.admin;
+            let mode = self.defaults_mode;
             let making = stream::iter(stage)
                 .map(async |step| step.locate(make(admin, &step.change, mode).await));
             let mut making = making.buffered(in_flight);
@@ -83,7 +84,8 @@ impl Execution<'_> {
     /// The changes of one request take effect together, so only the order of the requests matters.
     async fn change_access(&mut self, mut steps: &[Step]) -> Result<(), CliError> {
         while !steps.is_empty() {
-            let (mut changes, mut size) = (AccessChanges::default(), 0);
+            let mut changes = AccessChanges::default();
+            let mut size = 0;
             let fits = |step: &&Step| {
                 size += size_in_request(&step.change);
                 size <= AccessChanges::COUNT_MAX
@@ -150,7 +152,8 @@ async fn make(admin: &Admin, change: &Change, defaults_mode: DefaultsMode) -> Re
         }
         Change::AlterGroup { name, edits } => drop(admin.alter_queue(name, values(edits)).await?),
         Change::ConfigureSubject { name, before, after } => {
-            let (before, after) = (RegistrySettings::from(*before), RegistrySettings::from(*after));
+            let before = RegistrySettings::from(*before);
+            let after = RegistrySettings::from(*after);
             let reset = (after.or(before) != after).then_some(SettingsChange::Unset);
             let set = (after != RegistrySettings::default()).then_some(SettingsChange::Set(after));
             for change in reset.into_iter().chain(set) {
@@ -164,7 +167,8 @@ async fn make(admin: &Admin, change: &Change, defaults_mode: DefaultsMode) -> Re
             admin.register_schema(subject, definition.clone()).await?;
         }
         Change::DeleteSchema { subject, version, .. } => {
-            let (subject, versions) = (subject.clone(), Versions::One(*version));
+            let subject = subject.clone();
+            let versions = Versions::One(*version);
             admin.registry(RegistryCall::Delete { subject, versions, permanent: false }).await?;
         }
         Change::SetMode { name, after, .. } => {

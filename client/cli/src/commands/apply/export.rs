@@ -37,7 +37,8 @@ pub(crate) struct ExportArgs {}
 
 pub(crate) async fn run(session: &Session, ExportArgs {}: &ExportArgs) -> Result<Exit, CliError> {
     let admin = session.admin().await?;
-    let (mut file, mut omitted) = (File::default(), Vec::new());
+    let mut file = File::default();
+    let mut omitted = Vec::new();
     let metadata = admin.newest_metadata(None).await?.topics;
     for (name, topic) in present::topics(metadata, admin.own_settings(ResourceKind::Topic).await?) {
         // Without its settings, the definition would reset them.
@@ -94,7 +95,8 @@ fn written(own: TopicSettings, readable: fn(&str, &str) -> String) -> Settings {
 }
 
 async fn add_access(admin: &Admin, file: &mut File) -> Result<(), CliError> {
-    let (access, mut users) = (admin.describe_access(None).await?, BTreeMap::new());
+    let access = admin.describe_access(None).await?;
+    let mut users = BTreeMap::new();
     let all = || vec!["*".to_owned()];
     file.scope = Scope { users: all(), denials: all(), quotas: all() };
     for user in access.users {
@@ -113,8 +115,8 @@ async fn add_access(admin: &Admin, file: &mut File) -> Result<(), CliError> {
     file.users = users.into_iter().map(|(name, user)| (name, user.into())).collect();
     for (entity, rates) in access.quotas {
         let [user, client_id, ip] = quota::names(entity);
-        let (produce, consume) =
-            (rates.producer_byte_rate.map(Size), rates.consumer_byte_rate.map(Size));
+        let produce = rates.producer_byte_rate.map(Size);
+        let consume = rates.consumer_byte_rate.map(Size);
         let connections = rates.connection_creation_rate;
         file.quotas.push(file::Quota { user, client_id, ip, produce, consume, connections }.into());
     }
@@ -133,10 +135,10 @@ async fn add_schemas(admin: &Admin, file: &mut File) -> Result<bool, CliError> {
     let versions = all_versions(admin).await?;
     for Entry { version, definition, guid } in versions.entries {
         let references = definition.references.into_iter();
-        let references = references.map(|it| file::Reference {
-            name: it.name,
-            subject: it.subject,
-            version: it.version,
+        let references = references.map(|reference| file::Reference {
+            name: reference.name,
+            subject: reference.subject,
+            version: reference.version,
         });
         let written = file::Version {
             number: Some(version.version),

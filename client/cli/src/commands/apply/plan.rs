@@ -116,7 +116,8 @@ impl Plan {
         present: &Present,
         options: Options,
     ) -> Result<(), CliError> {
-        let (mut groups, mut topics) = (BTreeSet::new(), BTreeSet::new());
+        let mut groups = BTreeSet::new();
+        let mut topics = BTreeSet::new();
         for step in &self.steps {
             match &step.change {
                 Change::AlterGroup { name, .. } => groups.insert(name),
@@ -126,8 +127,8 @@ impl Plan {
                 _ => false,
             };
         }
-        let listed = wanted.groups.iter().filter_map(|(group, it)| {
-            Some((group, &it.value.get(DEAD_LETTER_TOPIC)?.value.0, &it.at))
+        let listed = wanted.groups.iter().filter_map(|(group, settings)| {
+            Some((group, &settings.value.get(DEAD_LETTER_TOPIC)?.value.0, &settings.at))
         });
         let others = present.groups.iter().filter(|(group, _)| !wanted.groups.contains_key(*group));
         let others = others.filter_map(|(group, settings)| {
@@ -141,9 +142,9 @@ impl Plan {
             let stored = present
                 .topics
                 .get(topic)
-                .and_then(|it| it.settings.as_ref()?.get(ACCEPTS_DEAD_LETTERS));
+                .and_then(|topic| topic.settings.as_ref()?.get(ACCEPTS_DEAD_LETTERS));
             let accepts = match wanted.topics.get(topic).map(|it| &it.value) {
-                // Who may not read its settings leaves the check to the broker.
+                // If the caller may not read the topic's settings, the check is left to the broker.
                 None if present.topics.get(topic).is_some_and(|it| it.settings.is_none()) => {
                     continue;
                 }
@@ -173,7 +174,7 @@ impl Plan {
             settings: topic
                 .settings
                 .iter()
-                .map(|(name, it)| (name.clone(), it.value.0.clone()))
+                .map(|(name, setting)| (name.clone(), setting.value.0.clone()))
                 .collect(),
         };
         self.add(Stage::Topics, creation, at);
@@ -188,8 +189,8 @@ impl Plan {
     ) -> Result<(), CliError> {
         let conflict =
             |why: String| CliError::new(Exit::Conflict, format!("{at}: topic {name} has {why}"));
-        let (before, after) =
-            (existing.partitions, topic.partitions.unwrap_or(existing.partitions));
+        let before = existing.partitions;
+        let after = topic.partitions.unwrap_or(existing.partitions);
         if after > before {
             let growth =
                 Change::AddPartitions { name: name.to_owned(), id: existing.id, before, after };
@@ -252,7 +253,7 @@ fn edits(before: &TopicSettings, after: &Settings) -> Edits {
     let edit = |name: &String| {
         let edit = Edit {
             before: before.get(name).cloned(),
-            after: after.get(name).map(|it| it.value.0.clone()),
+            after: after.get(name).map(|setting| setting.value.0.clone()),
         };
         (edit.before != edit.after).then(|| (name.clone(), edit))
     };

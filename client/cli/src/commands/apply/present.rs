@@ -25,7 +25,7 @@ use crate::{exit::CliError, session::Session};
 
 #[derive(Debug, Default)]
 pub(super) struct Present {
-    /// Those that were set by command.
+    /// The topic defaults that were set by command.
     pub(super) topic_defaults: TopicSettings,
     pub(super) topics: BTreeMap<String, Topic>,
     pub(super) groups: BTreeMap<String, TopicSettings>,
@@ -94,15 +94,16 @@ impl Present {
         let topics = wanted
             .topics
             .iter()
-            .filter(|(name, it)| it.value.absent && !self.topics.contains_key(*name));
+            .filter(|(name, topic)| topic.value.absent && !self.topics.contains_key(*name));
         let topics =
-            topics.map(|(name, it)| (Operation::Describe, ResourceKind::Topic, name, &it.at));
+            topics.map(|(name, topic)| (Operation::Describe, ResourceKind::Topic, name, &topic.at));
         let groups = wanted
             .groups
             .iter()
-            .filter(|(name, it)| it.value.is_empty() && !self.groups.contains_key(*name));
-        let groups = groups
-            .map(|(name, it)| (Operation::DescribeConfigs, ResourceKind::Group, name, &it.at));
+            .filter(|(name, group)| group.value.is_empty() && !self.groups.contains_key(*name));
+        let groups = groups.map(|(name, group)| {
+            (Operation::DescribeConfigs, ResourceKind::Group, name, &group.at)
+        });
         let checking = stream::iter(topics.chain(groups)).map(
             async |(operation, resource, name, at): (_, _, &String, &Origin)| {
                 require_right(admin, operation, resource, name)
@@ -124,8 +125,10 @@ pub(super) fn topics(
     mut settings: BTreeMap<String, TopicSettings>,
 ) -> BTreeMap<String, Topic> {
     let topic = |topic: TopicMetadata| {
-        let replicas =
-            topic.partitions.first().map_or(0, |it| it.replicas.len() - it.removing.len());
+        let replicas = topic
+            .partitions
+            .first()
+            .map_or(0, |partition| partition.replicas.len() - partition.removing.len());
         let present = Topic {
             id: topic.id,
             partitions: topic.partitions.len().try_into().unwrap_or(u32::MAX),
@@ -147,13 +150,17 @@ async fn describe_each(
     let visible = described.into_iter().filter(|it| !it.settings.is_empty());
     let own = visible.map(|described| {
         let own = described.settings.into_iter().filter(|setting| setting.source == "topic");
-        (described.topic.name, own.map(|it| (it.name.replace('.', "_"), it.value)).collect())
+        (
+            described.topic.name,
+            own.map(|setting| (setting.name.replace('.', "_"), setting.value)).collect(),
+        )
     });
     Ok(own.collect())
 }
 
 async fn access(session: &Session, admin: &Admin) -> Result<Access, CliError> {
-    let (all, choice) = (admin.describe_access(None).await?, session.target.choice());
+    let all = admin.describe_access(None).await?;
+    let choice = session.target.choice();
     let caller = admin.caller().await?;
     let own_rules = match &caller {
         Some(caller) => admin.describe_access(Some(caller)).await?.rules,
@@ -178,7 +185,9 @@ pub(super) async fn canonicalize(admin: &Admin, wanted: &mut Wanted) -> Result<(
     }
     let quotas = wanted.quotas.iter();
     definitions.extend(
-        quotas.map(|(entity, it)| (Definition::Quota(entity.clone(), it.value), it.at.clone())),
+        quotas.map(|(entity, quota)| {
+            (Definition::Quota(entity.clone(), quota.value), quota.at.clone())
+        }),
     );
     check(admin, definitions).await?;
 

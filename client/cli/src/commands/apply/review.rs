@@ -33,7 +33,8 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub(super) struct Risk {
     pub(super) reasons: Vec<String>,
-    /// It covers the object's identity and its old and new values, so it confirms no other change. `None`: there is no reason.
+    /// The confirmation code. It covers the object's identity and its old and new values, so it
+    /// confirms no other change. `None`: the step needs no consent.
     pub(super) code: Option<String>,
 }
 
@@ -213,7 +214,7 @@ impl<'a> Review<'a> {
         let listed = preview
             .at_risk
             .iter()
-            .map(|it| format!("topic {}: {}", it.name, it.effects.join("; ")));
+            .map(|topic| format!("topic {}: {}", topic.name, topic.effects.join("; ")));
         let unlisted =
             u64::from(preview.topics_at_risk).saturating_sub(preview.at_risk.len() as u64);
         let unlisted =
@@ -225,7 +226,8 @@ impl<'a> Review<'a> {
     }
 
     async fn alter_topic(&self, name: &str, id: TopicId, edits: &Edits) -> Result<Risk, CliError> {
-        let (admin, mut changes) = (self.admin, topic_changes(edits));
+        let admin = self.admin;
+        let mut changes = topic_changes(edits);
         // The broker would put in today's defaults for the settings that are reset.
         let mut removed_defaults = Vec::new();
         for (setting, default) in
@@ -245,8 +247,10 @@ impl<'a> Review<'a> {
         if let Some(defaults) = self.defaults.filter(|_| !removed_defaults.is_empty()) {
             let preview =
                 admin.alter_topic_defaults(values(defaults), DefaultsMode::Preview).await?;
-            let inherited =
-                preview.defaults.into_iter().filter(|it| removed_defaults.contains(&&it.name));
+            let inherited = preview
+                .defaults
+                .into_iter()
+                .filter(|default| removed_defaults.contains(&&default.name));
             after.extend(inherited.map(|it| (it.name, it.value)));
         }
         let topic = admin.describe_topic(name).await?;
@@ -288,7 +292,8 @@ impl<'a> Review<'a> {
         if definition.references.iter().any(|reference| is_growing(&reference.subject)) {
             return Ok(Vec::new());
         }
-        let (subject, definition) = (name.to_owned(), definition.clone());
+        let subject = name.to_owned();
+        let definition = definition.clone();
         let check =
             RegistryCall::Check { subject, definition, normalize: false, against: Versions::All };
         match self.admin.registry(check).await {

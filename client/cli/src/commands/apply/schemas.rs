@@ -89,16 +89,21 @@ async fn deletions(
     for (name, Defined { value: subject, .. }) in &wanted.subjects {
         let marked = subject.pinned.iter().map(|it| &it.value.version).filter(|it| it.is_deleted);
         let marked: BTreeSet<_> = marked.map(|it| it.version).collect();
-        let live =
-            listed.get(name).into_iter().flat_map(BTreeMap::values).filter(|it| !it.is_deleted);
+        let live = listed
+            .get(name)
+            .into_iter()
+            .flat_map(BTreeMap::values)
+            .filter(|version| !version.is_deleted);
         for version in
             live.map(|it| it.version).filter(|it| subject.is_absent || marked.contains(it))
         {
             let found = admin
                 .schema_versions(VersionFilter::Referencing { subject: name.clone(), version })
                 .await?;
-            let found =
-                found.into_iter().filter(|it| !it.is_deleted).map(|it| (it.subject, it.version));
+            let found = found
+                .into_iter()
+                .filter(|version| !version.is_deleted)
+                .map(|version| (version.subject, version.version));
             referrers.insert((name.clone(), version), found.collect::<Vec<_>>());
         }
     }
@@ -141,7 +146,8 @@ async fn imports(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Vec<
         return Err(conflict(at, &format!("id {id} belongs to another schema in this cluster"))
             .with_hint("correct the file, or remove `id` and `version` if no record has that id"));
     }
-    let (mut missing, mut by_id) = (BTreeSet::new(), BTreeMap::new());
+    let mut missing = BTreeSet::new();
+    let mut by_id = BTreeMap::new();
     for (key @ (subject, number), Defined { value: entry, at }) in &pinned {
         let first =
             by_id.entry((context_of(subject), entry.version.id)).or_insert(&entry.definition);
@@ -179,8 +185,9 @@ async fn imports(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Vec<
     }
     let ordered =
         transfer::stages(missing, |key| pinned[key].value.references()).into_iter().flatten();
-    let import =
-        |it: &Defined<Entry>| step(Stage::Schemas, Change::ImportSchema(it.value.clone()), &it.at);
+    let import = |entry: &Defined<Entry>| {
+        step(Stage::Schemas, Change::ImportSchema(entry.value.clone()), &entry.at)
+    };
     Ok(ordered.map(|key| import(pinned[key])).collect())
 }
 
@@ -201,7 +208,8 @@ async fn has(
     subject: &str,
     definition: &SchemaDefinition,
 ) -> Result<bool, AdminError> {
-    let (subject, definition) = (subject.to_owned(), definition.clone());
+    let subject = subject.to_owned();
+    let definition = definition.clone();
     match admin
         .registry(RegistryCall::LookUp { subject, definition, normalize: false, deleted: false })
         .await
@@ -227,7 +235,7 @@ async fn registrations(
     let all = wanted
         .subjects
         .iter()
-        .flat_map(|(name, it)| it.value.unpinned.iter().map(move |one| (name, one)));
+        .flat_map(|(name, subject)| subject.value.unpinned.iter().map(move |one| (name, one)));
     let looking =
         stream::iter(all).map(async |(name, version): (&String, &Defined<SchemaDefinition>)| {
             let may_exist = listed.contains_key(name)
@@ -238,7 +246,8 @@ async fn registrations(
         });
     let missing: Vec<_> = looking.buffered(REQUESTS_IN_FLIGHT).try_collect().await?;
     // A new version is taken to get the next number of its subject.
-    let (mut numbered, mut last) = (BTreeMap::new(), BTreeMap::new());
+    let mut numbered = BTreeMap::new();
+    let mut last = BTreeMap::new();
     for (name, version) in missing.into_iter().flatten() {
         let pinned = wanted.subjects[name].value.pinned.last().map(|it| it.value.version.version);
         let existing = listed.get(name).and_then(|versions| versions.keys().next_back().copied());
@@ -249,12 +258,14 @@ async fn registrations(
     for ((name, _), version) in &numbered {
         let is_pinned = |(subject, number): &(String, u32)| {
             let mut pinned =
-                wanted.subjects.get(subject).into_iter().flat_map(|it| &it.value.pinned);
-            pinned.any(|it| it.value.version.version == *number)
+                wanted.subjects.get(subject).into_iter().flat_map(|subject| &subject.value.pinned);
+            pinned.any(|entry| entry.value.version.version == *number)
         };
         let is_known = |key: &(String, u32)| {
             let stored = listed.get(&key.0).and_then(|versions| versions.get(&key.1));
-            stored.is_some_and(|it| !it.is_deleted) || numbered.contains_key(key) || is_pinned(key)
+            stored.is_some_and(|version| !version.is_deleted)
+                || numbered.contains_key(key)
+                || is_pinned(key)
         };
         if let Some((subject, number)) = references(name, &version.value).find(|key| !is_known(key))
         {

@@ -47,9 +47,9 @@ pub(super) struct Wanted {
 pub(super) struct Subject {
     pub(super) is_absent: bool,
     pub(super) settings: SchemaSettings,
-    /// Those with a number and an id.
+    /// The versions that have a number and an id.
     pub(super) pinned: Vec<Defined<Entry>>,
-    /// Those that follow, and get any.
+    /// The versions that follow the pinned ones, and may get any number and id.
     pub(super) unpinned: Vec<Defined<SchemaDefinition>>,
 }
 
@@ -124,7 +124,7 @@ impl Wanted {
             insert(&mut self.groups, &format!("group {name}"), name, defined(path, settings))?;
         }
         if let Some(Defined { value: settings, at }) =
-            file.schema_defaults.map(|it| defined(path, it))
+            file.schema_defaults.map(|defaults| defined(path, defaults))
         {
             let registry = Defined { value: Subject { settings, ..Subject::default() }, at };
             insert(&mut self.subjects, "`schema_defaults`", String::new(), registry)?;
@@ -245,8 +245,11 @@ fn definition_of(version: &file::Version, at: &Origin) -> Result<SchemaDefinitio
     let schema_type = schema_type.ok_or_else(|| at.error("add `type`: avro, protobuf or json"))?;
     let mut definition = SchemaDefinition::new(schema_type, text);
     let references = version.references.iter();
-    definition.references =
-        references.map(|it| SchemaReference::new(&it.name, &it.subject, it.version)).collect();
+    definition.references = references
+        .map(|reference| {
+            SchemaReference::new(&reference.name, &reference.subject, reference.version)
+        })
+        .collect();
     definition.metadata.clone_from(&version.metadata);
     definition.rules.clone_from(&version.rules);
     Ok(definition)

@@ -60,7 +60,8 @@ impl Report for Upgrade {
     const SCHEMA: &'static str = "tidemark/cluster.upgrade/1";
 
     fn page(&self, page: &mut Page) {
-        let (from, to) = (self.previous_level, self.feature_level);
+        let from = self.previous_level;
+        let to = self.feature_level;
         let verb = if self.dry_run { "would be" } else { "is" };
         let summary = match self.dry_run {
             _ if self.is_about_pin && self.pinned => {

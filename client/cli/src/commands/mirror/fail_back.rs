@@ -107,7 +107,7 @@ struct FailBack {
     mirror: String,
     dry_run: bool,
     topics: Vec<String>,
-    /// Those that are known to have diverged, and are not replaced yet.
+    /// The topics that are known to have diverged, and are not replaced yet.
     diverged: Vec<String>,
     replaced: Vec<Replaced>,
     /// The files with older records.
@@ -163,7 +163,8 @@ struct Run<'a> {
 impl Run<'_> {
     /// Has the brokers judge the fail-back, and unless `dry_run` adopt the topics.
     async fn ask(&mut self, dry_run: bool) -> Result<Vec<OlderRecords>, CliError> {
-        let (args, report) = (self.args, &mut self.report);
+        let args = self.args;
+        let report = &mut self.report;
         // A blocker of the promotion need not keep the copy from catching up meanwhile.
         let promotion = (report.dry_run && !args.no_promote).then(|| args.promotion());
         let action = MirrorAction::FailBack { config: args.mirror.config(), dry_run, promotion };
@@ -218,8 +219,10 @@ impl Run<'_> {
 
     /// Waits until every topic follows the source closely, and replaces those that have diverged.
     async fn catch_up(&mut self) -> Result<(), CliError> {
-        let (waiting, mut progressed_at) = (progress::Status::new(), Instant::now());
-        let (mut best, mut all_listed_at) = ((usize::MAX, u64::MAX), Instant::now());
+        let waiting = progress::Status::new();
+        let mut progressed_at = Instant::now();
+        let mut best = (usize::MAX, u64::MAX);
+        let mut all_listed_at = Instant::now();
         loop {
             let status = find(self.admin, &self.report.mirror).await?;
             self.report.diverged = stopped(&status.topics);
@@ -232,24 +235,31 @@ impl Run<'_> {
                 continue;
             }
             let listed: BTreeSet<_> = status.topics.iter().map(|it| &it.name).collect();
-            let absent =
-                self.report.replaced.iter().filter(|it| !listed.contains(&it.topic)).count();
+            let absent = self
+                .report
+                .replaced
+                .iter()
+                .filter(|replaced| !listed.contains(&replaced.topic))
+                .count();
             if absent > 0 {
                 all_listed_at = Instant::now();
             }
             // The lag in time of a new copy counts from its creation, so at first it shows nothing.
             let is_new = all_listed_at.elapsed() <= 2 * Duration::from_millis(CAUGHT_UP_MS);
-            let is_behind = |it: &&MirrorTopic| {
-                it.may_have_own_records
-                    || it.lag_ms > CAUGHT_UP_MS
-                    || (is_new && it.lag_records != Some(0))
+            let is_behind = |topic: &&MirrorTopic| {
+                topic.may_have_own_records
+                    || topic.lag_ms > CAUGHT_UP_MS
+                    || (is_new && topic.lag_records != Some(0))
             };
             let behind = status.topics.iter().filter(is_behind).count() + absent;
             if behind == 0 {
                 return Ok(());
             }
-            let lag =
-                status.topics.iter().filter_map(|it| it.lag_records).fold(0, u64::saturating_add);
+            let lag = status
+                .topics
+                .iter()
+                .filter_map(|topic| topic.lag_records)
+                .fold(0, u64::saturating_add);
             if behind < best.0 || lag < best.1 {
                 progressed_at = Instant::now();
             }
@@ -267,7 +277,8 @@ impl Run<'_> {
     /// Waits for a copy of the groups' offsets and queue progress that begins now. An earlier one lacks the
     /// topics that were replaced, and a forced promotion would leave their groups without progress.
     async fn await_groups(&mut self) -> Result<(), CliError> {
-        let (waiting, began) = (progress::Status::new(), Instant::now());
+        let waiting = progress::Status::new();
+        let began = Instant::now();
         loop {
             let waited = began.elapsed();
             let status = find(self.admin, &self.report.mirror).await?;
@@ -308,7 +319,7 @@ impl Run<'_> {
         for topic in std::mem::take(&mut report.diverged) {
             let replaced =
                 replace::replace(&client, self.admin, &report.mirror, &topic, dir).await?;
-            // At once, because a later step may fail.
+            // Report the replacement at once, because a later step may fail.
             output::note(&replaced);
             report.replaced.push(replaced);
         }
@@ -321,13 +332,15 @@ pub(super) async fn run(
     admin: &Admin,
     args: &FailBackArgs,
 ) -> Result<Exit, CliError> {
-    let (mirror, dry_run) = (args.mirror.name.clone(), args.consent.dry_run);
+    let mirror = args.mirror.name.clone();
+    let dry_run = args.consent.dry_run;
     let known = look_up(admin, &mirror).await?;
     let mut run =
         Run { session, admin, args, report: FailBack { mirror, dry_run, ..FailBack::default() } };
     // Once the promotion of all topics has begun, it can only be completed.
-    let is_promoting =
-        |it: &MirrorStatus| !it.topics.is_empty() && it.topics.iter().all(|it| it.is_promoting);
+    let is_promoting = |mirror: &MirrorStatus| {
+        !mirror.topics.is_empty() && mirror.topics.iter().all(|topic| topic.is_promoting)
+    };
     if dry_run || !known.as_ref().is_some_and(is_promoting) {
         run.adopt().await?;
         if run.goes_on() {

@@ -40,7 +40,8 @@ pub(super) async fn save(
 ) -> Result<Vec<Saved>, CliError> {
     let mut all = Vec::new();
     for partitions in older.chunk_by(|one, next| one.topic == next.topic) {
-        let (client, topic) = (session.client().await?, &partitions[0].topic);
+        let client = session.client().await?;
+        let topic = &partitions[0].topic;
         let id = session::topic(admin, topic).await?.id;
         let mut tail = Tail::of(&client, topic).await?;
         tail.keep_only(&partitions.iter().map(|it| (it.partition, it.start..it.end)).collect());
@@ -48,7 +49,7 @@ pub(super) async fn save(
         let digest = state_digest(&(id, partitions));
         let file = dir.join(format!("{topic:.200}-older-{digest:016x}.tidemark"));
         let saved = Saved { topic: topic.clone(), records: tail.save(&file).await?, file };
-        // At once, because a later step may fail.
+        // Report the file at once, because a later step may fail.
         output::note(&saved);
         all.push(saved);
     }

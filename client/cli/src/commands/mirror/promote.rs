@@ -222,7 +222,8 @@ fn describe_restored(rule: &Rule) -> String {
     let verb = if rule.permission == Permission::Allow { "allow" } else { "no longer deny" };
     let star =
         if rule.pattern == tidemark_protocol::messages::Pattern::Prefixed { "*" } else { "" };
-    let (operation, resource) = (rule.operation.name(), rule.resource.name());
+    let operation = rule.operation.name();
+    let resource = rule.resource.name();
     format!("{verb} {:?} {operation} {resource} {:?}", rule.user, rule.name.clone() + star)
 }
 
@@ -240,7 +241,8 @@ impl Stage {
     fn of(mirror: Option<&MirrorStatus>, patterns: &[String]) -> Self {
         let Some(mirror) = mirror else { return Self::Complete };
         let is_chosen = |topic: &&MirrorTopic| {
-            patterns.is_empty() || patterns.iter().any(|it| wildcard::matches(it, &topic.name))
+            patterns.is_empty()
+                || patterns.iter().any(|pattern| wildcard::matches(pattern, &topic.name))
         };
         let left: Vec<_> = mirror.topics.iter().filter(is_chosen).collect();
         if left.iter().any(|it| it.is_promoting) {
@@ -263,7 +265,8 @@ async fn attempt(
     waivers: &[MirrorWaiver],
 ) -> Result<Option<ChangeMirrorResponse>, CliError> {
     let deadline = Instant::now() + session.timeout.unwrap_or(DRAIN_TIME);
-    let (waiting, mut is_unsure) = (progress::Status::new(), false);
+    let waiting = progress::Status::new();
+    let mut is_unsure = false;
     let stage = async || match look_up(admin, name).await {
         Ok(mirror) => Stage::of(mirror.as_ref(), &options.topics),
         Err(_) => Stage::Unknown,
@@ -337,12 +340,14 @@ pub(super) async fn run(
     admin: &Admin,
     args: &PromoteArgs,
 ) -> Result<Exit, CliError> {
-    let (name, mirror) = (&args.name, find(admin, &args.name).await?);
+    let name = &args.name;
+    let mirror = find(admin, &args.name).await?;
     choose(mirror.clone(), &args.topics)?;
-    let (mut options, waivers) = (args.access.options(), args.access.waivers());
+    let mut options = args.access.options();
+    let waivers = args.access.waivers();
     (options.topics, options.force) = (args.topics.clone(), args.force);
     if args.force {
-        // Nothing may block it, so naming nobody is a choice.
+        // Nothing may block a forced promotion, so naming no user counts as a choice.
         options.restored_writes = RestoredWrites::Users(options.restored_writes.users().to_vec());
     }
     if args.consent.dry_run {

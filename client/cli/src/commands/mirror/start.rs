@@ -210,7 +210,9 @@ pub(super) async fn start(
     admin: &Admin,
     StartArgs { mirror, adopt, export_dir, yes }: StartArgs,
 ) -> Result<Exit, CliError> {
-    let (config, mut waivers, mut may_drop) = (mirror.config(), mirror.waivers(), yes);
+    let config = mirror.config();
+    let mut waivers = mirror.waivers();
+    let mut may_drop = yes;
     if !yes && io::stdin().is_terminal() {
         let mirrors = admin.describe_mirrors().await.map_err(explain)?;
         let known = mirrors.iter().find(|it| it.name == mirror.name);

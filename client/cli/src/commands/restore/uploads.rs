@@ -22,7 +22,9 @@ pub(super) enum Wanted<'a> {
 
 /// The error says why the bucket does not have it.
 pub(super) async fn await_upload(admin: &Admin, wanted: Wanted<'_>) -> Result<(), String> {
-    let (began, waiting, mut last_problem) = (Instant::now(), progress::Status::new(), None);
+    let began = Instant::now();
+    let waiting = progress::Status::new();
+    let mut last_problem = None;
     waiting.show("copying the newest records to the bucket".to_owned());
     let copying = async {
         loop {

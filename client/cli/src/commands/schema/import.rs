@@ -78,8 +78,8 @@ impl Report for Imported {
 
     fn page(&self, page: &mut Page) {
         let added = quantity::counted(self.added_versions, "version");
-        let (subjects, existing) =
-            (quantity::counted(self.subjects, "subject"), self.existing_versions);
+        let subjects = quantity::counted(self.subjects, "subject");
+        let existing = self.existing_versions;
         page.line(
             &format!("imported {added} of {subjects}; {existing} existed already"),
             Tone::Plain,
@@ -113,15 +113,17 @@ pub(super) async fn run(
         Snapshot::parse(&text).map_err(|why| CliError::error(format!("{source}: {why}")))?
     };
     let context = args.context.as_ref().map(|name| format!(":.{}:", name.trim_matches([':', '.'])));
-    let context =
-        subject::scope(&context.unwrap_or_default()).map_err(|it| CliError::usage(it.message))?;
+    let context = subject::scope(&context.unwrap_or_default())
+        .map_err(|failure| CliError::usage(failure.message))?;
     let report = import(admin, snapshot, &context).await?;
     session.output.print(&report)?;
     Ok(if report.problems.is_empty() { Exit::Success } else { Exit::Partial })
 }
 
 async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Imported, CliError> {
-    let (mut report, mut entries, status) = (omissions(&snapshot), Vec::new(), Status::new());
+    let mut report = omissions(&snapshot);
+    let mut entries = Vec::new();
+    let status = Status::new();
     let Snapshot { mut max_ids, settings, versions, .. } = snapshot;
     for body in versions {
         let mut entry = Entry::try_from(body).map_err(CliError::error)?;
@@ -131,7 +133,7 @@ async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Impo
         entries.push(entry);
     }
     report.subjects =
-        entries.iter().map(|it| &it.version.subject).collect::<BTreeSet<_>>().len() as u64;
+        entries.iter().map(|entry| &entry.version.subject).collect::<BTreeSet<_>>().len() as u64;
     require_free_ids(admin, &entries).await?;
     // First, so that no registration takes one of the ids meanwhile.
     for (its, max_id) in max_ids {
@@ -208,7 +210,9 @@ pub(crate) async fn first_taken<'a>(
 ) -> Result<Option<&'a SchemaVersion>, AdminError> {
     let used = admin.registry(RegistryCall::Contexts).await?.contexts;
     let may_be_taken = entries.iter().filter(|Entry { version, .. }| {
-        used.iter().any(|(it, max_id)| it == context_of(&version.subject) && version.id <= *max_id)
+        used.iter().any(|(context, max_id)| {
+            context == context_of(&version.subject) && version.id <= *max_id
+        })
     });
     let reading = stream::iter(may_be_taken).map(async |entry| {
         let SchemaVersion { subject, id, .. } = &entry.version;
@@ -250,7 +254,8 @@ pub(crate) async fn import_one(
     let Entry { version, definition, guid } = entry;
     let mut import = SchemaImport::of(version);
     import.guid = *guid;
-    let (subject, definition) = (version.subject.clone(), definition.clone());
+    let subject = version.subject.clone();
+    let definition = definition.clone();
     let response = match refusal(
         admin.registry(RegistryCall::Import { subject, definition, import }).await,
     )? {

@@ -154,8 +154,8 @@ pub(super) async fn run(session: &Session, args: CopyArgs) -> Result<Exit, CliEr
     let selection = Selection::new(&client, &args.from, &source, &args.selection).await?;
     let verb = if args.append { "appended" } else { "copied" };
     let report = Transferred::new(verb, &args.from, &args.to, source.partitions.len());
-    let (mut copy, began) =
-        (Copy { args: &args, client, target, selection, report }, Instant::now());
+    let mut copy = Copy { args: &args, client, target, selection, report };
+    let began = Instant::now();
     let signal = if args.append {
         copy.append().await?
     } else {
@@ -244,7 +244,8 @@ impl Copy<'_> {
     ) -> Result<Option<Exit>, CliError> {
         let total: u64 = ranges.iter().map(|(next, end)| end.saturating_sub(*next)).sum();
         let mut origin = Origin::open(&self.client, &self.args.from, (0..).zip(ranges)).await?;
-        let (mut progress, mut passed) = (Progress::new(Some(total)), 0);
+        let mut progress = Progress::new(Some(total));
+        let mut passed = 0;
         let mut stop = Stop::new()?;
         loop {
             let items = tokio::select! {

@@ -26,7 +26,8 @@ use crate::{
 
 /// Most topics whose groups are looked up concurrently.
 const LOOKUPS_MAX: usize = 32;
-/// The broker may wait for half of it, which is longer than the usual timeout of a transaction.
+/// The broker may wait for half of this timeout, which is longer than the usual timeout of a
+/// transaction.
 pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_mins(3);
 
 /// Permanently delete topics and all their records
@@ -152,7 +153,8 @@ pub(super) async fn run(session: &Session, args: DeleteArgs) -> Result<Exit, Cli
     } else {
         pattern::expand(&admin, &args.names).await?
     };
-    let (mut errors, mut found) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut found = Vec::new();
     let mut report = Deleted { dry_run: args.consent.dry_run, topics: Vec::new() };
     for name in &names {
         match super::described(&admin, name).await {
@@ -210,7 +212,8 @@ async fn backup_problem(admin: &Admin, response: DeleteTopicResponse) -> Option<
 }
 
 async fn dependents(admin: &Admin, topics: &[TopicMetadata]) -> Vec<String> {
-    let (dependents, mut warnings) = (Dependents::look_up(admin).await, Vec::new());
+    let dependents = Dependents::look_up(admin).await;
+    let mut warnings = Vec::new();
     for topics in topics.chunks(LOOKUPS_MAX) {
         let found = join_all(topics.iter().map(|topic| dependents.warnings(topic))).await;
         warnings.extend(found.iter().flatten().map(|warning| format!("warning: {warning}")));

@@ -93,7 +93,7 @@ struct OpenExport {
     writer: Writer<Box<dyn Write>>,
     title: Title,
     positions: Vec<Offset>,
-    /// Those that the file has.
+    /// The omissions that the file already has.
     omissions: Vec<Omission>,
     resumed: bool,
 }

@@ -62,7 +62,8 @@ impl<'a> Tail<'a> {
         offset: Offset,
     ) -> Result<(), CliError> {
         let (start, end) = self.title.partitions[partition as usize];
-        let (from, mut records) = (offset.clamp(start, end), 0);
+        let from = offset.clamp(start, end);
+        let mut records = 0;
         let count = |item: &Item| {
             let Item::Portion(Portion { batch, from, .. }) = item else { return Ok(()) };
             let skipped = from.saturating_sub(batch.header.base_offset);
@@ -80,8 +81,8 @@ impl<'a> Tail<'a> {
     pub(crate) async fn save(self, path: &Path) -> Result<u64, CliError> {
         let failed =
             |error: io::Error| CliError::error(format!("cannot write {}: {error}", path.display()));
-        let (dir, partial) =
-            (path.parent().unwrap_or(Path::new(".")), path.with_extension("partial"));
+        let dir = path.parent().unwrap_or(Path::new("."));
+        let partial = path.with_extension("partial");
         DirBuilder::new().recursive(true).mode(0o770).create(dir).map_err(failed)?;
         let file = super::export::create(&partial).map_err(failed)?;
         let mut records = 0;
@@ -112,8 +113,8 @@ impl<'a> Tail<'a> {
         mut take: impl FnMut(&Item) -> Result<(), CliError>,
     ) -> Result<(), CliError> {
         let topic = &self.title.topic;
-        let (mut origin, mut progressed_at) =
-            (Origin::open(self.client, topic, ranges).await?, Instant::now());
+        let mut origin = Origin::open(self.client, topic, ranges).await?;
+        let mut progressed_at = Instant::now();
         while let Some(items) = origin.next().await? {
             if !items.is_empty() {
                 progressed_at = Instant::now();

@@ -107,7 +107,7 @@ pub(super) async fn run(session: &Session, args: DescribeArgs) -> Result<Exit, C
     session.output.print(&Described {
         enforced: access.enforced,
         users: users
-            .map(|it| User { name: it.name, old_password_until_ms: it.old_password_until_ms })
+            .map(|user| User { name: user.name, old_password_until_ms: user.old_password_until_ms })
             .collect(),
         acls: access
             .rules

@@ -72,7 +72,8 @@ pub(crate) struct Allowed {
 /// Reads `read topic orders`, as refusals have it.
 pub(crate) fn parse_allowed(text: &str) -> Result<Allowed, String> {
     let mut words = text.splitn(3, ' ');
-    let (operation, kind) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+    let operation = words.next().unwrap_or_default();
+    let kind = words.next().unwrap_or_default();
     let operation = parse_operation(operation)?;
     let resource = ResourceKind::ALL.into_iter().find(|known| known.name() == kind);
     let resource = resource.ok_or_else(|| {

@@ -40,7 +40,8 @@ fn find<'a>(named: &'a [Rule], implied: &'a [Rule], stored: &'a [Rule]) -> Optio
     let added = named.iter().chain(implied).filter(|new| is_own(new));
     let mut added = added.filter(|new| !allowed().any(|stored| grants(stored, new)));
     added.find_map(|new| {
-        let mut others = allowed().filter(|it| it.user != new.user && it.resource == new.resource);
+        let mut others =
+            allowed().filter(|rule| rule.user != new.user && rule.resource == new.resource);
         let stored = others.find(|stored| {
             if is_own(stored) {
                 covers(stored, new) || covers(new, stored)

@@ -42,13 +42,15 @@ pub(super) async fn run(
     printer: &mut Printer,
 ) -> Result<Exit, CliError> {
     let source = Source::open(url).await?;
-    let (bucket, cluster) = (&source.bucket, source.one_cluster()?);
+    let bucket = &source.bucket;
+    let cluster = source.one_cluster()?;
     let mut problems = cluster.doubts();
     // A topic that is not found may be among what is lost.
     let explain = |error| conclude(&cluster.doubts()).err().unwrap_or(error);
     let topics = cluster.backup.catalog.topics_at(None, true);
     let names: Vec<_> = topics.keys().map(ToString::to_string).collect();
-    let (pace, mut progress) = (Pace::new(args.rate), Progress::new(args.num));
+    let pace = Pace::new(args.rate);
+    let mut progress = Progress::new(args.num);
     for name in pattern::expand_among(&names, &args.topics).map_err(explain)? {
         let not_found = |what| {
             CliError::new(Exit::NotFound, format!("the backup has no {what}"))
@@ -91,7 +93,8 @@ pub(super) async fn run(
 
 /// The topic whose id is `text`, also if the catalog lacks it.
 fn by_id<'a>(cluster: &'a Cluster, text: &str) -> Option<&'a CatalogTopic> {
-    let (id, backup) = (TopicId::parse(text)?, &cluster.backup);
+    let id = TopicId::parse(text)?;
+    let backup = &cluster.backup;
     let mut all = backup.catalog.topics.iter().chain(backup.uncataloged.iter().map(|it| &it.topic));
     all.find(|topic| topic.id == id && !topic.is_expired)
 }
@@ -120,7 +123,8 @@ fn conclude(problems: &[String]) -> Result<Exit, CliError> {
 
 impl Backup<'_> {
     async fn slice(&self, range: Range) -> Result<Slice, CliError> {
-        let (start, end) = (self.manifest.start, self.manifest.end);
+        let start = self.manifest.start;
+        let end = self.manifest.end;
         let from_time = self.offset_of(range.from.and_then(Point::time)).await?;
         let to_time = self.offset_of(range.to.and_then(Point::time)).await?;
         let (from, to) = range.resolve(&Extent { start, end, from_time, to_time });
@@ -157,7 +161,8 @@ impl Backup<'_> {
             slice.next = slice.next.max(entry.base);
             let batches = object.batches(from.max(entry.base), to.min(entry.end));
             for batch in batches.filter(|batch| args.read_uncommitted || is_visible(entry, batch)) {
-                let (topic, partition) = (Arc::clone(&self.topic), self.partition);
+                let topic = Arc::clone(&self.topic);
+                let partition = self.partition;
                 let batch =
                     ConsumedBatch { topic, partition, batch, position: from, high_watermark: end };
                 if printer.print(&batch, slice, args.num).await? == Printed::Enough {

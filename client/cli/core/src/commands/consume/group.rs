@@ -68,7 +68,8 @@ pub(super) async fn run(
     config.topics = args.topics.iter().filter(is_named).cloned().collect();
     config.pattern = pattern::regex(&args.topics);
     // A member may wait for future topics, but a person has more likely mistyped the name.
-    let (admin, mut topics) = (client.admin().with_isolation(args.isolation()), Vec::new());
+    let admin = client.admin().with_isolation(args.isolation());
+    let mut topics = Vec::new();
     for topic in &pattern::expand(&admin, &args.topics).await? {
         topics.push(session::topic(&admin, topic).await?);
     }
@@ -84,7 +85,7 @@ pub(super) async fn run(
         idle: Idle::new(
             admin.clone(),
             group,
-            topics.into_iter().map(|it| (it.id, it.name)).collect(),
+            topics.into_iter().map(|topic| (topic.id, topic.name)).collect(),
         ),
         admin,
         member: client.group_consumer(config).on_rebalance(announce).on_waiting(wait),

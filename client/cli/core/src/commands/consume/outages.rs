@@ -79,8 +79,9 @@ impl Outages {
         if current.values().all(|outage| outage.since.elapsed() < self.timeout) {
             return Ok(());
         }
-        let lines =
-            current.iter().map(|((topic, index), it)| format!("{topic}/{index}: {}", it.cause));
+        let lines = current
+            .iter()
+            .map(|((topic, index), outage)| format!("{topic}/{index}: {}", outage.cause));
         Err(unread_error(Exit::Partial, &lines.collect::<Vec<_>>()).with_hint(
             "the group keeps their records; see `tidemark cluster health`, or raise --timeout",
         ))

@@ -41,7 +41,7 @@ pub(super) enum Style {
     Template(Template),
     /// One JSON object per line: schema `tidemark/record/1`.
     Json,
-    /// The same with the sizes of key, value and headers instead of their contents.
+    /// Like [`Self::Json`], with the sizes of key, value and headers instead of their contents.
     JsonMetadata,
     Csv(Box<Rows>),
 }

@@ -96,7 +96,8 @@ pub(super) async fn run(
         None => Handler::Output(Box::new(Outbox::new(printer, None)?)),
     };
     let worker = Worker::new(session, client, args, group, range).await?;
-    let (member, mut stop) = (worker.queue.join().await?, Stop::new()?);
+    let member = worker.queue.join().await?;
+    let mut stop = Stop::new()?;
     let mut work = Box::pin(async {
         let command = match handler {
             Handler::Command(command) => command,
@@ -122,7 +123,7 @@ pub(super) async fn run(
     // This kills the commands that still run.
     drop(work);
     member.leave().await;
-    // Those of requests that were cut short.
+    // Report the gaps that requests have found before they were cut short.
     worker.report_gaps();
     worker.conclude(outcome?)
 }
@@ -156,7 +157,8 @@ impl<'a> Worker<'a> {
         let mut config = QueueConfig::new(group, names);
         (config.starts_at_end, config.lock_duration) = (starts_at_end, args.queue.lock);
         config.confirms_gaps_in_next_call = true;
-        let (queue, pace) = (client.queue(config), Pace::new(args.rate));
+        let queue = client.queue(config);
+        let pace = Pace::new(args.rate);
         Ok(Self {
             args,
             outages: Outages::new(admin.clone(), &topics, session.timeout),

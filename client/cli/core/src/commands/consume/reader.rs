@@ -38,7 +38,7 @@ pub(super) enum Written {
 #[derive(Debug)]
 pub(super) enum Channel {
     Pipe,
-    /// Node.js and systemd give their children one in place of a pipe.
+    /// A Unix socket, which Node.js and systemd give their children in place of a pipe.
     Socket(platform::Socket),
 }
 

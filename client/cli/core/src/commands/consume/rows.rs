@@ -23,7 +23,7 @@ pub(super) struct Rows {
     /// Whether the first row names the columns.
     headers: bool,
     table: Table,
-    /// With these, no row is held back.
+    /// The columns that the user has chosen. With these, no row is held back.
     chosen: Option<Columns>,
     /// The fields that the topics' schemas have, by topic.
     expected: BTreeMap<String, Vec<String>>,

@@ -54,7 +54,7 @@ async fn warn_of_groups(admin: &Admin, topic: &str) -> Option<()> {
     let check = async |group: String| {
         // It fails for a consumer group.
         let Ok(described) = admin.describe_queue(&group).await else { return };
-        if described.partitions.iter().any(|it| it.partition.topic_id == id)
+        if described.partitions.iter().any(|queue| queue.partition.topic_id == id)
             && let Some(settings) = admin.visible_queue_settings(&group).await
             && settings.given.get(setting::DELAY_HEADER).is_none_or(|value| value != "true")
         {

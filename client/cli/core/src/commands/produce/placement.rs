@@ -23,7 +23,7 @@ pub(super) struct Placement {
     /// Whether the user has asked to keep the partitions.
     is_requested: bool,
     highest: Option<PartitionIndex>,
-    /// Those that explain every key.
+    /// The partitioners that explain the partition of every key so far.
     partitioners: Vec<Partitioner>,
 }
 

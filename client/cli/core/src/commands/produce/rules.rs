@@ -54,7 +54,9 @@ impl Rules {
     ) -> Self {
         // The defaults of these settings apply only to Kafka's clients.
         let bound = |name: &str| {
-            let setting = settings.iter().find(|it| it.name == name && it.source != "default")?;
+            let setting = settings
+                .iter()
+                .find(|setting| setting.name == name && setting.source != "default")?;
             setting.value.parse().ok().map(Duration::from_millis)
         };
         let limit = value(settings, "max_batch_bytes").and_then(|it| it.parse().ok());
@@ -67,7 +69,7 @@ impl Rules {
             batch_bytes_max: limit.unwrap_or(usize::MAX).clamp(BATCH_LIMIT_MIN, BATCH_BYTES_MAX),
             are_settings_hidden: settings.is_empty(),
             is_compacted: value(settings, "cleanup_policy")
-                .is_some_and(|it| it.contains("compact")),
+                .is_some_and(|policy| policy.contains("compact")),
             retention: retention(settings),
             before_max: bound("message_timestamp_before_max_ms"),
             after_max: bound("message_timestamp_after_max_ms"),

@@ -39,7 +39,8 @@ pub(super) fn find(
         None if !is_complete => return Ok(None),
         _ => sample.skip_comments(plain.unwrap_or(lines.len()))?,
     };
-    let (header, row) = (lines.get(at), lines.get(at + 1));
+    let header = lines.get(at);
+    let row = lines.get(at + 1);
     if row.is_none() && !is_complete {
         return Ok(None);
     }
@@ -123,7 +124,8 @@ fn is_usual_name(cell: &[u8]) -> bool {
 }
 
 fn ambiguous(line: &Line, kind: &str, below: &Line) -> InputError {
-    let (line, below) = (line.number, below.number);
+    let line = line.number;
+    let below = below.number;
     let detail = format!(
         "this may be {kind} or the header; pass --header-line {below} if line {below} names the \
          columns, or --header-line {line} if this one does"
@@ -141,10 +143,13 @@ struct Sample {
 impl Sample {
     fn read(text: &[u8], is_complete: bool, options: &CsvOptions) -> Self {
         let mut sample = Self { lines: Vec::new(), given: options.separator };
-        let (mut offset, mut number, mut plain) = (0, 1, 0);
+        let mut offset = 0;
+        let mut number = 1;
+        let mut plain = 0;
         while offset < text.len() && plain < SAMPLE_LINES {
             let rest = &text[offset..];
-            let (is_comment, is_skipped) = (rest[0] == b'#', Some(number) < options.header_line);
+            let is_comment = rest[0] == b'#';
+            let is_skipped = Some(number) < options.header_line;
             let has_quoting = options.has_quoting && !is_comment && !is_skipped;
             let (masked, end) = mask(rest, sample.candidates(), has_quoting);
             let Some(end) = end.or(is_complete.then_some(rest.len())) else { break };
@@ -176,8 +181,12 @@ impl Sample {
 
     /// Refuses a header with several candidates, unless exactly one of them fits `row`.
     fn require_one_separator(&self, header: &Line, row: Option<&Line>) -> Result<(), InputError> {
-        let present: Vec<u8> =
-            self.candidates().iter().copied().filter(|it| header.width(*it) > 1).collect();
+        let present: Vec<u8> = self
+            .candidates()
+            .iter()
+            .copied()
+            .filter(|separator| header.width(*separator) > 1)
+            .collect();
         let fitting = present.iter().filter(|it| row.is_some_and(|row| header.fits(row, **it)));
         if present.len() < 2 || fitting.count() == 1 {
             return Ok(());
@@ -227,9 +236,11 @@ impl Sample {
         let own = self.separator(&lines[0], lines.get(1));
         let is_settled = lines[0].width(own) > 1 && lines[0].fits(lines.get(1)?, own);
         (1..lines.len().min(SAMPLE_LINES / 2)).find_map(|at| {
-            let (header, rows) = (&lines[at], &lines[at + 1..]);
+            let header = &lines[at];
+            let rows = &lines[at + 1..];
             let separator = if is_settled { own } else { self.separator(header, rows.first()) };
-            let (filled, width) = (header.filled(separator), header.width(separator));
+            let filled = header.filled(separator);
+            let width = header.width(separator);
             let alike = rows.iter().filter(|row| row.width(separator) == width).count();
             let is_header = lines[..at].iter().all(|above| 2 * above.filled(separator) <= filled)
                 && !header.cells(separator).next().is_some_and(is_number)
@@ -268,7 +279,8 @@ impl Line {
     /// cells leave them, and `row` has nothing but names.
     fn may_group(&self, row: &Self, separator: u8) -> bool {
         let cells = self.cells(separator).take(row.filled(separator));
-        let (mut seen, mut named) = (HashSet::new(), cells.skip_while(|cell| cell.is_empty()));
+        let mut seen = HashSet::new();
+        let mut named = cells.skip_while(|cell| cell.is_empty());
         let mut below = row.cells(separator).take(row.filled(separator)).enumerate();
         named.any(|cell| cell.is_empty() || !seen.insert(cell))
             && below.all(|(at, cell)| !is_number(cell) && (at == 0 || !cell.is_empty()))
@@ -289,7 +301,9 @@ impl Line {
 /// The first line of `text` without its quoting and with `_` for quoted separators, and the offset of
 /// the next line if the end of this one is there.
 fn mask(text: &[u8], separators: &[u8], has_quoting: bool) -> (Vec<u8>, Option<usize>) {
-    let (mut masked, mut is_quoted, mut may_open) = (Vec::new(), false, true);
+    let mut masked = Vec::new();
+    let mut is_quoted = false;
+    let mut may_open = true;
     for (at, byte) in text.iter().enumerate() {
         let is_quote = *byte == b'"' && has_quoting && (is_quoted || may_open);
         let is_separator = separators.contains(byte);
@@ -310,7 +324,7 @@ fn is_value(cell: &[u8]) -> bool {
     let is_figure = |byte: &u8| byte.is_ascii_digit() || b" +-.,:/$%TZ".contains(byte);
     let is_address = cell.iter().skip(1).skip_while(|byte| **byte != b'@').any(|it| *it == b'.');
     let is_figures =
-        cell.iter().all(is_figure) && cell.first().is_some_and(|it| !it.is_ascii_alphabetic());
+        cell.iter().all(is_figure) && cell.first().is_some_and(|byte| !byte.is_ascii_alphabetic());
     is_address || (is_figures && cell.iter().any(u8::is_ascii_digit))
 }
 

@@ -73,7 +73,8 @@ impl Plan {
         let quotas: BTreeMap<_, _> =
             present.all.quotas.iter().map(|(entity, quota)| (entity, *quota)).collect();
         for (entity, quota) in &wanted.quotas {
-            let (before, after) = (quotas.get(entity).copied().unwrap_or_default(), quota.value);
+            let before = quotas.get(entity).copied().unwrap_or_default();
+            let after = quota.value;
             if before != after {
                 steps.push((
                     Change::SetQuota { entity: entity.clone(), before, after },
@@ -114,9 +115,11 @@ fn order(change: &Change) -> u8 {
 
 /// The removals of what is in the scope, and in no file.
 fn surplus(wanted: &Wanted, rules: &WantedRules<'_>, present: &Access) -> Vec<Change> {
-    let (scope, all) = (&wanted.scope, &present.all);
-    let is_in =
-        |patterns: &[String], name: &str| patterns.iter().any(|it| wildcard::matches(it, name));
+    let scope = &wanted.scope;
+    let all = &present.all;
+    let is_in = |patterns: &[String], name: &str| {
+        patterns.iter().any(|pattern| wildcard::matches(pattern, name))
+    };
     let users = all.users.iter().map(|user| &user.name);
     let users: BTreeSet<_> = users
         .filter(|name| is_in(&scope.users, name) && !wanted.users.contains_key(*name))
@@ -147,7 +150,7 @@ fn surplus(wanted: &Wanted, rules: &WantedRules<'_>, present: &Access) -> Vec<Ch
         }
     }
     let is_covered = |entity: &QuotaEntity| {
-        quota::names(entity.clone()).iter().flatten().all(|it| is_in(&scope.quotas, it))
+        quota::names(entity.clone()).iter().flatten().all(|name| is_in(&scope.quotas, name))
     };
     let quotas = all
         .quotas
@@ -183,7 +186,8 @@ fn refuse_overlaps(
     stored: &BTreeSet<&Rule>,
     removals: &[Change],
 ) -> Result<(), CliError> {
-    let (mut deleted_users, mut after) = (BTreeSet::new(), stored.clone());
+    let mut deleted_users = BTreeSet::new();
+    let mut after = stored.clone();
     for removal in removals {
         match removal {
             Change::DeleteUser { name, .. } => deleted_users.insert(name),

@@ -32,17 +32,21 @@ fn effective(own: &ByScope, scope: &str) -> RegistrySettings {
 
 impl Scopes {
     pub(super) fn plan(before: ByScope, wanted: &Wanted) -> (Self, Vec<Step>) {
-        let (mut during, mut modes, mut settings) = (before.clone(), Vec::new(), Vec::new());
+        let mut during = before.clone();
+        let mut modes = Vec::new();
+        let mut settings = Vec::new();
         for (name, Defined { value: subject, at }) in &wanted.subjects {
             let own = during.entry(name.clone()).or_default();
-            let (old, new) = (SchemaSettings::from(*own), subject.settings);
+            let old = SchemaSettings::from(*own);
+            let new = subject.settings;
             if let Some(after) = new.mode().filter(|mode| own.mode != Some(*mode)) {
                 let change = Change::SetMode { name: name.clone(), before: own.mode, after };
                 let is_first = after == RegistryMode::ReadWrite;
                 modes.push(step(if is_first { Stage::Schemas } else { Stage::Modes }, change, at));
                 own.mode = if is_first { Some(after) } else { own.mode };
             }
-            let (before, after) = (old.without_mode(), new.without_mode());
+            let before = old.without_mode();
+            let after = new.without_mode();
             if before != after && !subject.is_absent {
                 let mode = own.mode;
                 *own = after.into();

@@ -129,7 +129,7 @@ impl Sink for Appender {
             self.bytes += [&record.key, &record.value]
                 .into_iter()
                 .flatten()
-                .map(|it| it.len() as u64)
+                .map(|bytes| bytes.len() as u64)
                 .sum::<u64>();
             let record = ProducerRecord {
                 partition: self.keeps_partitions.then_some(portion.partition),

@@ -67,7 +67,8 @@ impl Selection {
         source: &Source,
         args: &SelectionArgs,
     ) -> Result<Self, CliError> {
-        let (filter, mut ranges) = (Filter::new(&args.filter)?, source.partitions.clone());
+        let filter = Filter::new(&args.filter)?;
+        let mut ranges = source.partitions.clone();
         if args.offset.is_none() && args.partition.is_empty() && filter.passes_all() {
             return Ok(Self { ranges, id: source.id.clone(), filter, is_whole: true });
         }

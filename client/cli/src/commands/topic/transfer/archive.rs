@@ -208,7 +208,9 @@ impl<R: BufRead> Reader<R> {
         let number = |from: usize, to: usize| {
             head_bytes[from..to].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
         };
-        let (length, from, crc) = (number(0, 4), number(8, 16), number(16, 20));
+        let length = number(0, 4);
+        let from = number(8, 16);
+        let crc = number(16, 20);
         if length == 0 && from == self.batches && crc == u64::from(checksum(&head_bytes, &[])) {
             return Ok(None);
         }

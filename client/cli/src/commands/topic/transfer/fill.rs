@@ -75,7 +75,8 @@ pub(in crate::commands::topic) struct Plan {
     pub(in crate::commands::topic) bounds: Option<Bounds>,
 }
 
-/// With these, the ends of the partitions stay those of the first run too, whatever time has passed.
+/// The bounds of a partial copy. With bounds, the ends of the partitions stay those of the first
+/// run too, whatever time has passed.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::commands::topic) struct Bounds {
     pub(in crate::commands::topic) before_ms: Option<TimestampMs>,
@@ -115,7 +116,8 @@ pub(in crate::commands::topic) struct Filler {
     is_new: bool,
     saved: Instant,
     unsaved_bytes: u64,
-    /// Of the records of all runs. The topic's retention might delete them at once.
+    /// The oldest timestamp among the records of all runs. The topic's retention might delete such
+    /// records at once.
     oldest_ms: Option<TimestampMs>,
     pub(in crate::commands::topic) records: u64,
     pub(in crate::commands::topic) bytes: u64,
@@ -169,7 +171,8 @@ impl Filler {
             filler.resume(&known).await?;
         } else {
             let mut topic = new_topic(&filler.plan);
-            // The postponed ones would otherwise be refused only after the last record.
+            // Check the postponed settings now. They would otherwise be refused only after the last
+            // record.
             let chosen = &filler.plan.chosen;
             topic.settings.retain(|name, _| !chosen.keys().any(|it| is_same(it, name)));
             topic.settings.extend(chosen.clone());
@@ -233,7 +236,8 @@ impl Filler {
 
     /// Finds out what an earlier run has written.
     async fn resume(&mut self, known: &TopicMetadata) -> Result<(), CliError> {
-        let (topic, count) = (&self.plan.topic, self.partitions.len());
+        let topic = &self.plan.topic;
+        let count = self.partitions.len();
         let taken = || {
             CliError::new(
                 Exit::Conflict,
@@ -254,7 +258,8 @@ impl Filler {
             let numbers = progress.metadata.strip_prefix(&self.plan.origin).ok_or_else(taken)?;
             let mut numbers = numbers.split_whitespace();
             let end = numbers.next().and_then(|end| end.parse().ok()).ok_or_else(taken)?;
-            let (lost, until) = (labelled(numbers.clone(), LOST), labelled(numbers.clone(), UNTIL));
+            let lost = labelled(numbers.clone(), LOST);
+            let until = labelled(numbers.clone(), UNTIL);
             let before_ms = labelled(numbers.clone(), BEFORE);
             let oldest_ms = numbers.next().and_then(|oldest_ms| oldest_ms.parse().ok());
             self.oldest_ms = self.oldest_ms.into_iter().chain(oldest_ms).min();
@@ -495,7 +500,7 @@ impl Filler {
         Ok(self.admin.delete_group(&self.group).await?)
     }
 
-    /// Says so if the `retention_ms` of these settings would delete records.
+    /// Returns a message if the `retention_ms` of these settings would delete records.
     fn exceeded_age(&self, settings: &[SettingValue]) -> Option<String> {
         let retention = produce::retention(settings)?;
         let age_ms = u128::try_from(session::now_ms().saturating_sub(self.oldest_ms?)).ok()?;
@@ -504,11 +509,12 @@ impl Filler {
             .then(|| format!("a retention of {limit} would delete some records"))
     }
 
-    /// The same for `retention_bytes`. A copy can be larger than its source, because it has other
-    /// batches and segments.
+    /// Like [`Self::exceeded_age`], for `retention_bytes`. A copy can be larger than its source,
+    /// because it has other batches and segments.
     async fn exceeded_size(&self, settings: &[SettingValue]) -> Result<Option<String>, CliError> {
-        let deletes =
-            |it: &SettingValue| it.name == "cleanup_policy" && it.value.contains("delete");
+        let deletes = |setting: &SettingValue| {
+            setting.name == "cleanup_policy" && setting.value.contains("delete")
+        };
         let limit = number(settings, "retention_bytes").filter(|_| settings.iter().any(deletes));
         let Some(limit) = limit else { return Ok(None) };
         let indexes = (0..).take(self.partitions.len());

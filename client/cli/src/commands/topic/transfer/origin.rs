@@ -79,7 +79,8 @@ impl Origin {
             }
             *next = header.next_offset();
             if !header.is_control() {
-                let (partition, from) = (it.partition, it.position);
+                let partition = it.partition;
+                let from = it.position;
                 items.push(Item::Portion(Portion { partition, from, batch: it.batch }));
             }
         }

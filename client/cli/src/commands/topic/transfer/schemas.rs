@@ -184,7 +184,8 @@ pub(in crate::commands::topic) async fn register(
     wanted.retain(|entry| !here.contains_key(&entry.key()));
     let has_schema = |Entry { version, .. }: &Entry| {
         let context = context_of(&version.subject);
-        here.values().any(|it| it.id == version.id && context_of(&it.subject) == context)
+        here.values()
+            .any(|stored| stored.id == version.id && context_of(&stored.subject) == context)
     };
     for entry in &wanted {
         let SchemaVersion { subject, version, .. } = &entry.version;

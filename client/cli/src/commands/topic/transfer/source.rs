@@ -29,9 +29,10 @@ impl Source {
         let topic = session::topic(&admin, name).await?;
         let described = admin.describe_topic(name).await?.settings;
         let settings = (!described.is_empty()).then(|| {
-            let set =
-                described.into_iter().filter(|it| !["default", "replicas"].contains(&&*it.source));
-            set.map(|it| (it.name, it.value)).collect()
+            let set = described
+                .into_iter()
+                .filter(|setting| !["default", "replicas"].contains(&&*setting.source));
+            set.map(|setting| (setting.name, setting.value)).collect()
         });
         let offsets = async |spec: OffsetSpec| {
             let indexes = (0..).take(topic.partitions.len());
