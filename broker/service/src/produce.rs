@@ -196,8 +196,7 @@ pub async fn begin(
         (image, queued_at) = (broker.image(), broker.clock.now());
     }
     let deadline_ms = broker.clock.monotonic_ms_at(queued_at) + produce.wait_ms();
-    let transactional_id = produce.transactional_id;
-    let protocol = produce.protocol;
+    let Produce { transactional_id, protocol, .. } = produce;
     let producer = Producer { transactional_id: transactional_id.as_ref(), protocol };
     let mut begun = PerPartition::with_capacity(produce.partition_data.len());
     let mut work = ShardBatch::on(session.thread);
