@@ -194,6 +194,27 @@ def use_level_4(writer: Writer) -> None:
     writer.cli("cluster", "defaults", "--set=max_batch_bytes=2MiB", "--yes")
 
 
+def use_level_6(writer: Writer) -> None:
+    """Also what else 0.6.0 has added to the formats."""
+    writer.cli("user", "password", "shop", "--password", "--keep-old=36500d", stdin="new password of shop")
+
+    # The group `printer` has no dead-letter topic, so it keeps the first job, which it rejects.
+    writer.cli("consume", "jobs", "--queue=printer", "-e", "--exec", "grep -qv 'job 1' || exit 65")
+    wait_until("the kept job", lambda: writer.ask("group", "records", "printer", "--state=kept")["records"])
+
+    # The group `audit` has committed the offset of a commit marker, which is then deleted.
+    writer.create_topic("settled")
+    producer = writer.producer({"transactional.id": "settler"})
+    producer.init_transactions(PATIENCE_S)
+    producer.begin_transaction()
+    send(producer, "settled", numbered("settled", 1, 1))
+    producer.commit_transaction(PATIENCE_S)
+    wait_until("the marker", lambda: writer.cli("consume", "settled", "-e"))
+    writer.cli("group", "seek", "audit", "settled", "--to=1", "--yes")
+    writer.cli("topic", "trim", "settled", "--before=2", "--yes")
+    wait_until("the deletion of the marker", lambda: all(writer.stored("topics/settled/0/deleted-markers")))
+
+
 def kill_while_busy(writer: Writer, level: int) -> None:
     """A transaction is open, and from level 3 on the journal has records that were not replayed."""
     writer.create_topic("recent")
@@ -242,7 +263,7 @@ def main() -> None:
             writer = Writer(cluster)
             for write in (write_orders, remove_records, commit_offsets, end_transactions):
                 write(writer)
-            for level, use in ((2, use_level_2), (3, use_level_3), (4, use_level_4)):
+            for level, use in ((2, use_level_2), (3, use_level_3), (4, use_level_4), (6, use_level_6)):
                 if level <= arguments.level:
                     use(writer)
             # Releases below level 3 do not report it.

@@ -87,3 +87,26 @@ fn a_bucket_with_marks_and_a_cut_is_verified_and_restored() -> Result<()> {
     assert!(done(&cli, "topic describe earlier-profiles").text().contains("min_compaction_lag_ms"));
     Ok(())
 }
+
+/// Release 0.6.0 has written the fixture. It has a trimmed topic with a group, a compacted topic, a
+/// schema, a queue with a kept job, a user whose key is beside the bucket, and a deleted topic.
+#[test]
+fn a_bucket_with_only_consistent_cuts_is_verified_and_restored() -> Result<()> {
+    let store = Store::new()?;
+    let key = store.dir.path().join("bucket.key").display().to_string();
+    let (cli, _broker) = start_on("bucket-3.tar.gz", &store, &[("bucket-key-file", &key)])?;
+    let report = done(&cli, "cluster restore --yes --timeout 50s -o json").json();
+    assert!(report["users"] == 1, "{report}");
+    assert_eq!(read(&cli, "orders"), "1b,2c,3d,");
+    assert!(read(&cli, "profiles").ends_with("1new,"));
+    assert_eq!(done(&cli, "consume orders -e --group billing -f %v").text(), "d");
+    assert_eq!(done(&cli, "consume invoices -e --decode").text(), "{\"id\":7}\n");
+    assert_eq!(done(&cli, "consume jobs -e --queue mailer -f %v").text(), "r");
+    done(&cli, "group redrive mailer --yes");
+    assert_eq!(done(&cli, "consume jobs -n 1 --queue mailer -f %v").text(), "p");
+
+    let source = report["source"].as_str().unwrap_or_default();
+    done(&cli, &format!("topic restore gone --from {source}"));
+    assert_eq!(read(&cli, "gone"), "0x,1y,");
+    Ok(())
+}

@@ -93,4 +93,5 @@ releases! {
     release_0_3: 3,
     release_0_4: 4,
     release_0_5: 5,
+    release_0_6: 6,
 }

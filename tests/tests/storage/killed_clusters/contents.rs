@@ -11,7 +11,7 @@ use tidemark_tests::{
     wait::eventually,
 };
 
-/// Every cluster reaches this level without a command, and stays there so that 0.5.0 can return.
+/// Every older cluster reaches this level without a command, and stays there so that 0.5.0 can return.
 const UPGRADED_LEVEL: u8 = 5;
 
 /// The expected contents of a cluster.
@@ -30,7 +30,7 @@ impl Contents {
     pub(super) fn check(&self, brokers: &[Broker]) -> Result<()> {
         let cli = cli(brokers);
         let info = ask(&cli, &["cluster", "info"]);
-        ensure!(info["feature_level"] == UPGRADED_LEVEL, "{info}");
+        ensure!(info["feature_level"] == self.level.max(UPGRADED_LEVEL), "{info}");
         self.check_topics(&cli)?;
         self.check_records(&cli)?;
         self.check_transactions(&cli)?;
@@ -41,6 +41,9 @@ impl Contents {
         if self.level >= 3 {
             check_schemas(&cli)?;
             check_queue(&cli)?;
+        }
+        if self.level >= 6 {
+            check_kept_job_and_deleted_marker(&cli)?;
         }
         Ok(())
     }
@@ -80,6 +83,7 @@ impl Contents {
         if self.level >= 3 {
             expected.extend(["invoices", "jobs", "jobs.dead"].map(String::from));
         }
+        expected.extend((self.level >= 6).then(|| "settled".to_owned()));
         expected.sort();
         let listed = cli.done(&["topic", "list", "-o", "name"]);
         ensure!(listed.text().lines().eq(&expected), "{}", listed.text());
@@ -162,6 +166,8 @@ impl Contents {
             })
         };
         ensure!(log_in("password of shop")?, "the password is refused");
+        let is_rotating = log_in("new password of shop")?;
+        ensure!(is_rotating == (self.level >= 6), "the second password: {is_rotating}");
         ensure!(!log_in("another password")?, "any password is accepted");
 
         let access = block_on(async {
@@ -207,6 +213,16 @@ fn check_queue(cli: &Cli) -> Result<()> {
     ensure!(group["queue"]["settings"]["share.delivery.count.limit"] == "7", "{group}");
     let dead_letters = read(cli, &["jobs.dead"]);
     ensure!(dead_letters == ["job 2"], "{dead_letters:?}");
+    Ok(())
+}
+
+fn check_kept_job_and_deleted_marker(cli: &Cli) -> Result<()> {
+    let listed = ask(cli, &["group", "records", "printer", "--state", "kept"]);
+    let kept: Vec<_> = list(&listed["records"])?.iter().map(|record| &record["offset"]).collect();
+    ensure!(json!(kept) == json!([0]), "{listed}");
+    let group = ask(cli, &["group", "describe", "audit"]);
+    let partition = &group["lag"]["partitions"][0];
+    ensure!(partition["committed"] == 1 && partition["lost_records"] == 0, "{group}");
     Ok(())
 }
 
