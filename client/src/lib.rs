@@ -99,7 +99,7 @@ pub use producer::{
 };
 pub use queue::{
     DeletedJobs, FailedRecord, InvalidReceipt, LockLost, Queue, QueueBatch, QueueConfig, QueueLock,
-    QueueMember, QueueReceipt, QueueRecord,
+    QueueMember, QueueReceipt, QueueRecord, Relayed, RelayedReport,
 };
 pub use record::{ConsumedBatch, ConsumedRecord, Delivered, ProducerRecord};
 pub use runner::{Group, OnFailure, RunError, shutdown_signal};

@@ -26,7 +26,7 @@ use tokio::time::{Instant, sleep};
 use self::batch::Terms;
 pub use self::{
     batch::QueueBatch,
-    gaps::DeletedJobs,
+    gaps::{DeletedJobs, Relayed, RelayedReport},
     lock::{LockLost, QueueLock},
     member::QueueMember,
     receipt::{InvalidReceipt, QueueReceipt},
@@ -229,6 +229,16 @@ impl Queue {
         max_wait: Duration,
     ) -> Result<Vec<QueueBatch>, ConsumeError> {
         self.0.receive(max_records, max_wait).await
+    }
+
+    /// Like [`Self::receive_batches`], for a gateway that passes the result on to a worker. Reports of deleted
+    /// jobs are part of the result, and are repeated until a worker confirms them.
+    pub async fn relay(
+        &self,
+        max_records: u32,
+        max_wait: Duration,
+    ) -> Result<Relayed, ConsumeError> {
+        self.0.call(receive::Wanted { max_records, is_relayed: true }, max_wait).await
     }
 
     /// An endless stream of records, which locks each only when it is asked for. After an error the stream continues.

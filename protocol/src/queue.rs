@@ -83,6 +83,12 @@ pub fn lease(member: &str, random: u64) -> u64 {
     u64::from(crc32c(member.as_bytes())) << 32 | random & u64::from(u32::MAX)
 }
 
+/// Accepting the offset before a gap's `log_start_offset` under this lease confirms a relayed report of that
+/// many records.
+pub const fn report_lease(records: u64) -> u64 {
+    !records
+}
+
 /// Whether [`lease`] has made this lease for the member.
 pub fn is_lease_of(lease: u64, member: &str) -> bool {
     self::lease(member, lease) == lease

@@ -20,7 +20,7 @@ mod inspect;
 mod intake;
 mod kept;
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
 use tidemark_protocol::{
     Offset, TimestampMs,
@@ -35,7 +35,7 @@ pub use self::{
     kept::KEPT_SPANS_MAX,
 };
 use crate::{
-    Settings,
+    Holder, Settings,
     keys::Keys,
     pages::Pages,
     unfinished::{Entry, State, Unfinished},
@@ -77,6 +77,8 @@ pub struct Queue {
     /// The end of what has been scanned.
     frontier: Offset,
     log_start_offset: Offset,
+    /// The holders that got their records together with the present report of deleted records.
+    informed: BTreeSet<Holder>,
     /// When the batch at the frontier is old enough for the group's delay.
     resumes_at_ms: Option<TimestampMs>,
     /// How many records to keep ready for fetches.
@@ -115,6 +117,7 @@ impl Queue {
             pages: Pages::new(&pages, frontier),
             frontier,
             log_start_offset: 0,
+            informed: BTreeSet::new(),
             resumes_at_ms: None,
             lookahead: 1,
             is_short_of_memory: false,
@@ -140,7 +143,8 @@ impl Queue {
             if entry.state == State::Kept && !range.is_kept() {
                 queue.touch(&offsets);
             }
-            if let Some(keys) = queue.keys.as_mut().filter(|_| entry.state != State::Kept) {
+            let has_key = entry.state != State::Kept && !entry.state.is_reported();
+            if let Some(keys) = queue.keys.as_mut().filter(|_| has_key) {
                 keys.add_unread(offsets);
             }
         }

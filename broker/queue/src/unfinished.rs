@@ -32,6 +32,11 @@ pub(crate) enum State {
     },
     Parked,
     Kept,
+    /// It stands for this many deleted records, whose report no worker has confirmed. It has no key, and
+    /// is in no count.
+    Reported {
+        records: u64,
+    },
 }
 
 /// What is known of a record.
@@ -48,7 +53,7 @@ pub(crate) type Span = (Range<Offset>, Entry);
 impl State {
     pub(crate) fn shown(self) -> RecordState {
         match self {
-            Self::Available => RecordState::Available,
+            Self::Available | Self::Reported { .. } => RecordState::Available,
             Self::Acquired { .. } => RecordState::Acquired,
             Self::Delayed { .. } => RecordState::Delayed,
             Self::Blocked => RecordState::Blocked,
@@ -65,6 +70,10 @@ impl State {
     /// Whether it has failed, and waits for an operator.
     pub(crate) fn is_set_aside(self) -> bool {
         matches!(self, Self::Parked | Self::Kept)
+    }
+
+    pub(crate) fn is_reported(self) -> bool {
+        matches!(self, Self::Reported { .. })
     }
 
     pub(crate) fn is_held_by(self, by: Holder) -> bool {
@@ -84,6 +93,7 @@ impl Entry {
             State::Archiving { is_rejected: false } => (StoredState::Exhausted, 0),
             State::Parked => (StoredState::Parked, 0),
             State::Kept => (StoredState::Parked, StoredRange::NEVER_MS),
+            State::Reported { records } => (StoredState::Available, records.cast_signed()),
         };
         let mut range = StoredRange::new(start, count, state);
         (range.deliveries, range.due_ms) = (self.deliveries, due_ms);
@@ -99,6 +109,9 @@ impl Entry {
             StoredState::Exhausted => State::Archiving { is_rejected: false },
             StoredState::Parked if parks && !range.is_kept() => State::Parked,
             StoredState::Parked => State::Kept,
+            StoredState::Available if range.due_ms > 0 => {
+                State::Reported { records: range.due_ms.cast_unsigned() }
+            }
             _ => ready,
         };
         Self { state, deliveries: range.deliveries }
@@ -116,6 +129,7 @@ pub(crate) struct Unfinished {
     delayed: BTreeSet<(TimestampMs, Offset)>,
     archiving: BTreeSet<Offset>,
     kept: BTreeSet<Offset>,
+    reported: BTreeSet<Offset>,
     counts: RecordCounts,
 }
 
@@ -176,6 +190,14 @@ impl Unfinished {
         self.kept.iter().map(|start| self.span(*start))
     }
 
+    /// The spans in the state [`State::Reported`], each with the number of records that it stands for.
+    pub(crate) fn reported(&self) -> impl Iterator<Item = (Range<Offset>, u64)> {
+        self.reported.iter().filter_map(|start| match self.span(*start) {
+            (offsets, Entry { state: State::Reported { records }, .. }) => Some((offsets, records)),
+            _ => None,
+        })
+    }
+
     /// The earliest deadline of a lock, and the start of its span.
     pub(crate) fn first_deadline(&self) -> Option<(u64, Offset)> {
         self.acquired.first().copied()
@@ -222,26 +244,32 @@ impl Unfinished {
             return;
         }
         self.spans.insert(start, (end, entry));
-        *self.counts.get_mut(entry.state.shown()) += end - start;
+        if !entry.state.is_reported() {
+            *self.counts.get_mut(entry.state.shown()) += end - start;
+        }
         match entry.state {
             State::Available => self.available.insert(start),
             State::Acquired { deadline_ms, .. } => self.acquired.insert((deadline_ms, start)),
             State::Delayed { due_ms } => self.delayed.insert((due_ms, start)),
             State::Archiving { .. } => self.archiving.insert(start),
             State::Kept => self.kept.insert(start),
+            State::Reported { .. } => self.reported.insert(start),
             State::Blocked | State::Parked => true,
         };
     }
 
     fn remove(&mut self, start: Offset) {
         let (end, entry) = self.spans.remove(&start).expect("the caller found it");
-        *self.counts.get_mut(entry.state.shown()) -= end - start;
+        if !entry.state.is_reported() {
+            *self.counts.get_mut(entry.state.shown()) -= end - start;
+        }
         match entry.state {
             State::Available => self.available.remove(&start),
             State::Acquired { deadline_ms, .. } => self.acquired.remove(&(deadline_ms, start)),
             State::Delayed { due_ms } => self.delayed.remove(&(due_ms, start)),
             State::Archiving { .. } => self.archiving.remove(&start),
             State::Kept => self.kept.remove(&start),
+            State::Reported { .. } => self.reported.remove(&start),
             State::Blocked | State::Parked => true,
         };
     }

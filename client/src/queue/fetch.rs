@@ -18,9 +18,9 @@ use tidemark_protocol::{
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    QueueBatch, QueueReceipt, Shared,
+    QueueBatch, QueueReceipt, Relayed, Shared,
     batch::{Terms, ranges_in},
-    receive::Routes,
+    receive::{Routes, Wanted},
 };
 use crate::{
     coordinator::ATTEMPT_TIMEOUT,
@@ -41,7 +41,7 @@ pub(super) struct Fetch {
     pub(super) began: Instant,
     /// Whether the broker has responded. The fetch may then still wait for the group to be started.
     has_response: Arc<AtomicBool>,
-    pub(super) result: BoxFuture<'static, Fetched>,
+    pub(super) result: BoxFuture<'static, Result<Relayed, ConsumeError>>,
 }
 
 impl Fetch {
@@ -56,11 +56,16 @@ impl Shared {
         routes: &Arc<Routes>,
         broker: BrokerId,
         address: &Arc<str>,
-        max_records: u32,
+        wanted: Wanted,
     ) -> Fetch {
-        let mut request = self.request(routes, max_records);
+        let mut request = self.request(routes, wanted.max_records);
         (request.max_bytes, request.lock_ms) = (self.config.max_bytes, self.config.lock_ms());
-        request.confirmed_gaps = Some(self.gaps.confirmations(routes, broker));
+        request.relays_gaps = wanted.is_relayed;
+        request.confirmed_gaps = Some(if wanted.is_relayed {
+            Vec::new()
+        } else {
+            self.gaps.confirmations(routes, broker)
+        });
         let (began, has_response) = (Instant::now(), Arc::new(AtomicBool::new(false)));
         let (queue, routes) = (Arc::clone(self), Arc::clone(routes));
         let (at, responded) = (Arc::clone(address), Arc::clone(&has_response));
@@ -72,12 +77,17 @@ impl Shared {
                 queue.receiver.distrust_routes();
             }
             queue.gaps.confirmed(request.confirmed_gaps.as_deref().unwrap_or_default());
+            let mut deleted = Vec::new();
             for gap in &response.gaps {
-                if let Some(topic) = routes.topics.get(&gap.partition.topic_id) {
+                let Some(topic) = routes.topics.get(&gap.partition.topic_id) else { continue };
+                if wanted.is_relayed {
+                    deleted.push(queue.gaps.relay(&topic.name, broker, *gap));
+                } else {
                     queue.gaps.add(&topic.name, *gap);
                 }
             }
-            split(&routes, began, broker, &at, &response, payload)
+            let batches = split(&routes, began, broker, &at, &response, payload)?;
+            Ok(Relayed { batches, deleted })
         };
         Fetch { broker, address: Arc::clone(address), began, has_response, result: result.boxed() }
     }
@@ -130,7 +140,8 @@ impl Shared {
                     result.await
                 }
             };
-            let receipts = fetched.iter().flatten().flat_map(QueueBatch::receipts);
+            let batches = fetched.iter().flat_map(|fetched| &fetched.batches);
+            let receipts = batches.flat_map(QueueBatch::receipts);
             let returns: Vec<_> = receipts.map(|it| it.with(QueueOutcome::Return)).collect();
             if !returns.is_empty()
                 && let Err(error) = queue.acknowledge(broker, returns, None).await

@@ -5,10 +5,12 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use tidemark_protocol::{BrokerId, Offset, PartitionIndex, TopicPartition, messages::QueueGap};
+use tidemark_protocol::{
+    BrokerId, Offset, PartitionIndex, TopicPartition, messages::QueueGap, queue::report_lease,
+};
 use tokio::sync::watch;
 
-use super::{Queue, receive::Routes};
+use super::{Queue, QueueBatch, QueueReceipt, receive::Routes};
 
 /// Records that retention or a trim has deleted while they were waiting for a delivery.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -20,6 +22,27 @@ pub struct DeletedJobs {
     pub records: u64,
     /// All of them were below this offset.
     pub log_start_offset: Offset,
+}
+
+/// What [`Queue::relay`] returns. Pass all of it on to the same worker.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Relayed {
+    pub batches: Vec<QueueBatch>,
+    /// At most one for each partition.
+    pub deleted: Vec<RelayedReport>,
+}
+
+/// A report of deleted jobs that no worker has confirmed. It includes the earlier unconfirmed ones.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct RelayedReport {
+    pub jobs: DeletedJobs,
+    /// Accepting it confirms the report. So does acknowledging a record of the same partition that came
+    /// with the report.
+    pub receipt: QueueReceipt,
+    /// Whether this queue sees the report for the first time. Only then does it end a wait.
+    pub(super) is_new: bool,
 }
 
 /// What leaders have reported. A leader repeats a gap until a worker confirms it in a fetch.
@@ -37,6 +60,8 @@ struct State {
     untaken: BTreeMap<(Arc<str>, PartitionIndex), DeletedJobs>,
     /// The last report for each partition, until its leader has the confirmation.
     unconfirmed: BTreeMap<TopicPartition, Report>,
+    /// The last relayed report for each partition.
+    relayed: BTreeMap<TopicPartition, QueueGap>,
 }
 
 #[derive(Debug)]
@@ -62,6 +87,16 @@ impl Gaps {
         let topic = Arc::clone(topic);
         state.untaken.insert(key, DeletedJobs { topic, partition, records, log_start_offset });
         self.has_news.send_replace(true);
+    }
+
+    pub(super) fn relay(&self, topic: &Arc<str>, broker: BrokerId, gap: QueueGap) -> RelayedReport {
+        let QueueGap { partition: id, records, log_start_offset, .. } = gap;
+        let is_new = self.lock().relayed.insert(id, gap) != Some(gap);
+        let offset = log_start_offset.saturating_sub(1);
+        let receipt = QueueReceipt { broker, partition: id, offset, lease: report_lease(records) };
+        let topic = Arc::clone(topic);
+        let jobs = DeletedJobs { topic, partition: id.partition, records, log_start_offset };
+        RelayedReport { jobs, receipt, is_new }
     }
 
     /// Lets the next fetches confirm all reports so far.

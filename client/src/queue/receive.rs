@@ -20,11 +20,13 @@ use futures_util::{
     future::{self, BoxFuture},
     stream::FuturesUnordered,
 };
-use tidemark_protocol::{BrokerId, TopicId, api::Request as _, messages::QueueFetchRequest};
+use tidemark_protocol::{
+    BrokerId, TopicId, TopicPartition, api::Request as _, messages::QueueFetchRequest,
+};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::{
-    Shared,
+    Relayed, RelayedReport, Shared,
     fetch::{Fetch, Fetched, SLOW_FETCH},
 };
 use crate::{
@@ -85,9 +87,21 @@ pub(super) struct Routes {
     pub(super) metadata_index: u64,
 }
 
-/// One call of `receive`.
+/// What a call asks each leader for.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Wanted {
+    pub(super) max_records: u32,
+    /// See [`QueueFetchRequest::relays_gaps`].
+    pub(super) is_relayed: bool,
+}
+
+/// One call of `receive` or `relay`.
+#[derive(Default)]
 struct Call {
-    max_records: u32,
+    wanted: Wanted,
+    /// The relayed reports in the responses to this call. Each must stay with the records that came with it.
+    deleted: BTreeMap<TopicPartition, RelayedReport>,
+    has_new_report: bool,
     has_response: bool,
     last_error: Option<RequestError>,
     fetches: Vec<Fetch>,
@@ -175,7 +189,13 @@ impl Call {
         .await;
         self.fetches.swap_remove(index);
         self.has_response |= fetched.is_ok();
-        fetched.or_else(|error| self.failed(error).map(|()| Vec::new()))
+        let Relayed { batches, deleted } =
+            fetched.or_else(|error| self.failed(error).map(|()| Relayed::default()))?;
+        for report in deleted {
+            self.has_new_report |= report.is_new;
+            self.deleted.insert(report.receipt.partition, report);
+        }
+        Ok(batches)
     }
 
     /// Returns the error if a retry cannot help.
@@ -192,29 +212,32 @@ impl Call {
 
 impl Shared {
     pub(super) async fn receive(self: &Arc<Self>, max_records: u32, max_wait: Duration) -> Fetched {
-        if self.config.topics.is_empty() {
-            return Err(ConsumeError::NothingAssigned);
-        }
-        if max_records == 0 {
-            return Ok(Vec::new());
-        }
-        let deadline = Instant::now() + max_wait.min(WAIT_MAX);
-        let mut batches = self.call(max_records, deadline).await?;
+        let wanted = Wanted { max_records, is_relayed: false };
+        let mut batches = self.call(wanted, max_wait).await?.batches;
         if batches.is_empty() && self.gaps.has_news() && !self.config.confirms_gaps_in_next_call {
             // The partition delivers nothing until then, and this may be the queue's only call.
             self.gaps.allow_confirmation();
-            batches = self.call(max_records, Instant::now()).await?;
+            batches = self.call(wanted, Duration::ZERO).await?.batches;
         }
         self.gaps.clear_news();
         Ok(batches)
     }
 
-    async fn call(self: &Arc<Self>, max_records: u32, deadline: Instant) -> Fetched {
-        let mut call =
-            Call { max_records, has_response: false, last_error: None, fetches: Vec::new() };
-        let fetched = self.collect(&mut call, deadline).await;
+    pub(super) async fn call(
+        self: &Arc<Self>,
+        wanted: Wanted,
+        max_wait: Duration,
+    ) -> Result<Relayed, ConsumeError> {
+        if self.config.topics.is_empty() {
+            return Err(ConsumeError::NothingAssigned);
+        }
+        if wanted.max_records == 0 {
+            return Ok(Relayed::default());
+        }
+        let mut call = Call { wanted, ..Call::default() };
+        let fetched = self.collect(&mut call, Instant::now() + max_wait.min(WAIT_MAX)).await;
         call.fetches.into_iter().for_each(|fetch| self.abandon(fetch));
-        fetched
+        Ok(Relayed { batches: fetched?, deleted: call.deleted.into_values().collect() })
     }
 
     async fn collect(self: &Arc<Self>, call: &mut Call, deadline: Instant) -> Fetched {
@@ -242,7 +265,7 @@ impl Shared {
                     sleep_until(deadline.min(Instant::now() + PAUSE)).await;
                 }
             }
-            if self.gaps.has_news() || Instant::now() >= deadline {
+            if self.gaps.has_news() || call.has_new_report || Instant::now() >= deadline {
                 return self.conclude(call).await;
             }
         }
@@ -252,7 +275,7 @@ impl Shared {
     /// is a gap to report.
     async fn conclude(&self, call: &mut Call) -> Fetched {
         loop {
-            if self.gaps.has_news() {
+            if self.gaps.has_news() || call.has_new_report {
                 return Ok(Vec::new());
             }
             let is_awaited = |fetch: &Fetch| {
@@ -320,7 +343,7 @@ impl Shared {
             if is_empty || self.receiver.is_paused(*broker) || call.is_asking(*broker) {
                 continue;
             }
-            call.fetches.push(self.begin_fetch(routes, *broker, address, call.max_records));
+            call.fetches.push(self.begin_fetch(routes, *broker, address, call.wanted));
             let hedge_at = Instant::now() + HEDGE_AFTER;
             while call.is_asking(*broker)
                 && let Ok(fetched) = timeout_at(hedge_at, call.next()).await
@@ -343,7 +366,7 @@ impl Shared {
 
     /// Waits until some leader may have records, a fetch in flight brings some, or any fetch brings a gap.
     async fn wait(&self, routes: &Routes, call: &mut Call, deadline: Instant) -> Fetched {
-        while Instant::now() < deadline {
+        while Instant::now() < deadline && !call.has_new_report {
             let mut watches = FuturesUnordered::new();
             for (broker, address) in &routes.leaders {
                 if !self.receiver.is_paused(*broker) && !call.is_asking(*broker) {

@@ -45,7 +45,8 @@ pub struct StoredRange {
     pub state: StoredState,
     /// Deliveries that have ended.
     pub deliveries: u16,
-    /// When a delayed record is due, 2^63 - 1 for a parked one that is kept, and otherwise 0.
+    /// When a delayed record is due, 2^63 - 1 for a parked one that is kept, and otherwise 0. An available record
+    /// with another value stands for that many deleted ones, whose report no worker has confirmed.
     pub due_ms: TimestampMs,
 }
 

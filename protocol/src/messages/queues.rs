@@ -63,6 +63,11 @@ pub struct QueueFetchRequest {
     /// empty one, a gap is reported until a worker confirms it, and its partition delivers nothing meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub confirmed_gaps: Option<Vec<QueueGap>>,
+    /// Whether the client passes responses on to workers that have no session. A gap then holds up no records.
+    /// It is reported until a record of its partition that came with the report is acknowledged, other than by
+    /// returning it. It needs `confirmed_gaps`, which is empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub relays_gaps: bool,
 }
 
 impl QueueFetchRequest {
@@ -76,6 +81,7 @@ impl QueueFetchRequest {
             lock_ms: None,
             member: String::new(),
             confirmed_gaps: None,
+            relays_gaps: false,
         }
     }
 }

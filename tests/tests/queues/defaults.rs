@@ -2,6 +2,7 @@
 
 use std::{
     io::Read as _,
+    net::SocketAddr,
     time::{Duration, Instant},
 };
 
@@ -166,13 +167,8 @@ fn a_gap_outlasts_a_restart_and_deleted_jobs_are_not_counted() -> Result<()> {
         assert_eq!(ran.exits(7).says(&["2 records", "jobs/0", "deleted"]).text(), "3\n4\n");
         cli.done(&words("consume jobs --queue mailer -e")).says_nothing();
 
-        let body = r#"{"topic": "jobs", "wait_ms": 60000}"#;
-        let reply = http::post_json(cluster.addresses(1)?.listen, "/v1/queues/web/receive", body)?;
-        let reply: Value = serde_json::from_str(&reply.body)?;
-        assert_eq!(
-            reply["deleted"],
-            json!([{"partition": 0, "records": 2, "log_start_offset": 3}])
-        );
+        let reply = receive(cluster.addresses(1)?.listen, 60_000)?;
+        assert_reports_two_jobs(&reply);
         assert_eq!(reply["jobs"][0]["record"]["value"], "3");
         Ok(())
     })
@@ -187,11 +183,8 @@ fn a_long_poll_ends_at_a_gap() -> Result<()> {
         cli.done(&words("consume jobs --queue web -n 1"));
         cli.done(&words("topic trim jobs --before end --yes"));
         let (address, began) = (cluster.addresses(1)?.listen, Instant::now());
-        let body = r#"{"topic": "jobs", "wait_ms": 30000}"#;
-        let reply = http::post_json(address, "/v1/queues/web/receive", body)?;
+        assert_reports_two_jobs(&receive(address, 30_000)?);
         assert!(began.elapsed().as_secs() < 20, "the gateway has held the gap back");
-        let deleted = json!([{"partition": 0, "records": 2, "log_start_offset": 3}]);
-        assert_eq!(serde_json::from_str::<Value>(&reply.body)?["deleted"], deleted);
         Ok(())
     })
 }
@@ -215,6 +208,60 @@ fn a_gap_is_named_by_the_next_worker_if_the_first_ends_without_confirming_it() -
         let ran = cli.run(&words("consume jobs --queue mailer -e"));
         assert_eq!(ran.exits(7).says(&["2 records", "jobs/0", "deleted"]).text(), "3\n");
         cli.done(&words("consume jobs --queue mailer -e")).says_nothing();
+        Ok(())
+    })
+}
+
+/// The response to an HTTP worker of the group `web`.
+fn receive(address: SocketAddr, wait_ms: u32) -> Result<Value> {
+    let body = json!({"topic": "jobs", "wait_ms": wait_ms}).to_string();
+    let reply = http::post_json(address, "/v1/queues/web/receive", &body)?;
+    Ok(serde_json::from_str(&reply.body)?)
+}
+
+fn assert_reports_two_jobs(reply: &Value) {
+    let receipt = &reply["deleted"][0]["receipt"];
+    let report = json!({"partition": 0, "records": 2, "log_start_offset": 3, "receipt": receipt});
+    assert_eq!(reply["deleted"], json!([report]));
+}
+
+fn accept(address: SocketAddr, receipt: &Value) -> Result<()> {
+    let body = json!({"receipts": [receipt]}).to_string();
+    let reply = http::post_json(address, "/v1/queues/web/acknowledge", &body)?;
+    assert_eq!(reply.status, 200, "{}", reply.body);
+    Ok(())
+}
+
+#[test]
+fn an_http_worker_is_told_of_deleted_jobs_until_it_acknowledges_a_response() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let (cli, address) = (cluster.cli(), cluster.addresses(1)?.listen);
+        cli.done(&words("topic create jobs -p 1"));
+        cli.pipe(&["produce", "jobs"], b"0\n1\n2\n").exits(0);
+        cli.done(&words("consume jobs --queue web -n 1"));
+        cli.done(&words("topic trim jobs --before end --yes"));
+        assert_eq!(receive(address, 30_000)?["deleted"][0]["records"], 2);
+        let began = Instant::now();
+        assert_eq!(receive(address, 500)?["deleted"][0]["records"], 2, "the first was lost");
+        assert!(began.elapsed().as_millis() >= 500, "a worker that ignores the report would spin");
+
+        // This waits until the changes of the queue are stored.
+        cli.run(&words("group skip web jobs/0/0 --yes"));
+        cluster.kill(1)?;
+        cluster.heal()?;
+        cli.pipe(&["produce", "jobs"], b"3\n4\n").exits(0);
+        let first = receive(address, 30_000)?;
+        assert_eq!(first["deleted"][0]["records"], 2);
+        // A worker that knows only jobs gets them, and confirms the report by acknowledging one.
+        let second = receive(address, 30_000)?;
+        assert_eq!(second["deleted"][0]["records"], 2);
+        accept(address, &second["jobs"][0]["receipt"])?;
+        assert_eq!(receive(address, 0)?["deleted"], Value::Null);
+
+        cli.pipe(&["produce", "jobs"], b"5\n").exits(0);
+        cli.done(&words("topic trim jobs --before end --yes"));
+        accept(address, &receive(address, 30_000)?["deleted"][0]["receipt"])?;
+        assert_eq!(receive(address, 0)?, json!({"jobs": []}));
         Ok(())
     })
 }

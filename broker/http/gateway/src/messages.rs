@@ -339,6 +339,8 @@ pub(crate) struct DeletedJobs {
     pub records: u64,
     #[prost(uint64)]
     pub log_start_offset: u64,
+    #[prost(string)]
+    pub receipt: String,
 }
 
 #[derive(Clone, PartialEq, Message)]

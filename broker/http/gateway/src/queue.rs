@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use tidemark_client::{Queue, QueueBatch, QueueConfig, QueueReceipt};
+use tidemark_client::{Queue, QueueBatch, QueueConfig, QueueReceipt, Relayed};
 use tidemark_formats::schemas::Decoder;
 use tidemark_protocol::{
     ErrorCode,
@@ -111,10 +111,10 @@ impl Call {
         let queue = queue_of(&session, (group, Some(topic), lock_ms));
         let wait = Duration::from_millis(wait_ms.into()).min(WAIT_MAX);
         let max_records = max_records.clamp(1, RECORDS_MAX);
-        let batches = tokio::select! {
+        let Relayed { batches, deleted, .. } = tokio::select! {
             biased;
             failure = self.caller.ended() => return Err(failure.into()),
-            batches = Box::pin(queue.receive_batches(max_records, wait)) => batches?,
+            relayed = Box::pin(queue.relay(max_records, wait)) => relayed?,
         };
         let decoder =
             decode.then(|| Decoder::new(Arc::clone(&self.shared.schemas), session.admin()));
@@ -139,10 +139,11 @@ impl Call {
         if let Some(error) = error.filter(|_| taken.locked.is_empty()) {
             return Err(error);
         }
-        let deleted = queue.take_deleted_jobs().into_iter().map(|it| DeletedJobs {
-            partition: it.partition,
-            records: it.records,
-            log_start_offset: it.log_start_offset,
+        let deleted = deleted.into_iter().map(|report| DeletedJobs {
+            partition: report.jobs.partition,
+            records: report.jobs.records,
+            log_start_offset: report.jobs.log_start_offset,
+            receipt: report.receipt.to_string(),
         });
         Ok(Received { locked: taken.locked, deleted: deleted.collect() })
     }

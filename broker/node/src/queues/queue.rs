@@ -252,6 +252,7 @@ impl Queue {
                 open.used_ms = now.wall_ms;
                 open.machine.acquire(now, demand)
             }
+            (Phase::Open(open), Some(demand)) => open.machine.repeat_report(demand.gap),
             (Phase::Unstarted, _) => {
                 // The caller has the group started, and the next fetch opens a new queue.
                 self.close_locked(&mut inner);

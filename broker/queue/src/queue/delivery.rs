@@ -80,6 +80,10 @@ impl Queue {
             room = if acquisition.is_isolated { 0 } else { room - (end - offsets.start) };
             acquisition.ranges.push(self.lock(now, demand, (offsets.start..end, entry)));
         }
+        let is_relayed = demand.gap == GapConfirmation::Relayed && acquisition.deleted_records > 0;
+        if is_relayed && !acquisition.ranges.is_empty() {
+            self.note_informed(demand.holder);
+        }
         acquisition
     }
 
@@ -164,6 +168,19 @@ impl Queue {
         (holder, lock_ms): (Holder, u64),
         acknowledgements: &[Acknowledgement],
     ) -> Result<(), Failure> {
+        if let [one] = acknowledgements
+            && self.is_receipt_of_report(holder, one.offsets.start)
+        {
+            if one.outcome == QueueOutcome::Accept {
+                self.finish_report();
+            }
+            return Ok(());
+        }
+        // A gateway returns the records that it has not passed on.
+        let is_from_worker = acknowledgements.iter().any(|one| one.outcome != QueueOutcome::Return);
+        if is_from_worker && self.informed.contains(&holder) {
+            self.finish_report();
+        }
         acknowledgements.iter().try_for_each(|one| self.check(holder, one))?;
         for Acknowledgement { offsets, outcome, .. } in acknowledgements {
             for (offsets, entry) in self.held(holder, offsets.clone()) {

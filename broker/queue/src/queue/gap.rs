@@ -3,13 +3,19 @@
 //! Invariant: these records stay unfinished, or beyond the frontier, until a worker confirms the
 //! gap, or one that cannot confirm is told of it. The gap is thus derived from the stored state and
 //! the log start, and every later leader finds it again.
+//!
+//! A relayed report must hold up no records, because its workers may know only records. The gap is then
+//! finished at once, except for its first offset, which stores the number of records until the confirmation.
 
-use std::ops::Range;
+use std::{collections::BTreeSet, ops::Range};
 
-use tidemark_protocol::Offset;
+use tidemark_protocol::{Offset, queue::report_lease};
 
-use super::Queue;
-use crate::unfinished::{Entry, Span};
+use super::{Acquisition, Queue};
+use crate::{
+    Holder,
+    unfinished::{Entry, Span, State},
+};
 
 /// What a fetch says about the gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +26,8 @@ pub enum GapConfirmation {
     Pending,
     /// The worker has been told of this many records below this offset.
     Given { records: u64, log_start_offset: Offset },
+    /// A gateway passes the response on. Only an acknowledgement shows that a worker has got it.
+    Relayed,
 }
 
 impl Queue {
@@ -54,8 +62,16 @@ impl Queue {
     /// A confirmation also finishes what the gap has gained since its report. Otherwise a worker that asks
     /// less often than retention deletes would never get a record.
     pub(super) fn report_gap(&mut self, confirmation: GapConfirmation) -> u64 {
-        let start = self.scanned_gap().next().map_or(self.frontier, |(offsets, _)| offsets.start);
+        let scanned = self.scanned_gap().next().map_or(self.frontier, |(offsets, _)| offsets.start);
+        let start = self.report_offset().map_or(scanned, |offset| offset.min(scanned));
         match confirmation {
+            GapConfirmation::Relayed if self.has_gap() => {
+                let records = self.close_gap();
+                // Pages are written lowest first, so the number is stored before its records are finished.
+                self.store(start..start + 1, State::Reported { records }, 0);
+                records
+            }
+            GapConfirmation::Relayed => self.reported_records(),
             GapConfirmation::Unsupported => self.close_gap(),
             GapConfirmation::Given { records, log_start_offset } if start < log_start_offset => {
                 self.close_gap().saturating_sub(records)
@@ -63,8 +79,50 @@ impl Queue {
             // The confirmation is of an earlier gap, which another worker has confirmed already.
             GapConfirmation::Given { .. } | GapConfirmation::Pending => {
                 let scanned = self.scanned_gap().map(|(offsets, _)| offsets.end - offsets.start);
-                scanned.sum::<u64>() + self.log_start_offset.saturating_sub(self.frontier)
+                let unscanned = self.log_start_offset.saturating_sub(self.frontier);
+                self.reported_records() + scanned.sum::<u64>() + unscanned
             }
+        }
+    }
+
+    /// For a fetch that can get no records: repeats a relayed report that is not confirmed yet.
+    pub fn repeat_report(&mut self, confirmation: GapConfirmation) -> Acquisition {
+        let deleted_records = self.report_offset().map_or(0, |_| self.report_gap(confirmation));
+        Acquisition { deleted_records, ..Acquisition::default() }
+    }
+
+    fn report_offset(&self) -> Option<Offset> {
+        self.unfinished.reported().next().map(|(offsets, _)| offsets.start)
+    }
+
+    /// A failover between two writes can leave more than one offset with a number.
+    fn reported_records(&self) -> u64 {
+        let reported = self.unfinished.reported();
+        reported.map(|(offsets, records)| records * (offsets.end - offsets.start)).sum()
+    }
+
+    /// Notes that a holder has got the report, and forgets those that hold nothing any more.
+    pub(super) fn note_informed(&mut self, holder: Holder) {
+        let holders = self.unfinished.acquired().filter_map(|(_, entry)| match entry.state {
+            State::Acquired { holder, .. } => Some(holder),
+            _ => None,
+        });
+        let holders: BTreeSet<_> = holders.collect();
+        self.informed.retain(|informed| holders.contains(informed));
+        self.informed.insert(holder);
+    }
+
+    /// Whether an acknowledgement names the present report. That of an earlier report has another number
+    /// of records, or a lower offset.
+    pub(super) fn is_receipt_of_report(&self, lease: Holder, offset: Offset) -> bool {
+        self.report_offset().is_some_and(|first| first <= offset)
+            && lease == report_lease(self.reported_records())
+    }
+
+    pub(super) fn finish_report(&mut self) {
+        self.informed.clear();
+        for (offsets, _) in self.unfinished.reported().collect::<Vec<_>>() {
+            self.finish(offsets);
         }
     }
 
@@ -72,6 +130,8 @@ impl Queue {
     fn close_gap(&mut self) -> u64 {
         let mut records = self.log_start_offset.saturating_sub(self.frontier);
         self.counters.expired += records;
+        records += self.reported_records();
+        self.finish_report();
         self.pass(self.log_start_offset);
         for (offsets, _) in self.scanned_gap().collect::<Vec<_>>() {
             records += offsets.end - offsets.start;
@@ -85,14 +145,14 @@ impl Queue {
         let log_start = self.log_start_offset;
         let cut = move |(Range { start, end }, entry): Span| {
             let start = if entry.state.awaits_delivery() { start.max(log_start) } else { start };
-            (start < end).then_some((start..end, entry))
+            (start < end && !entry.state.is_reported()).then_some((start..end, entry))
         };
         self.unfinished.within(from..Offset::MAX).filter_map(cut)
     }
 
     /// The entry of an unfinished record, unless that is in the gap.
     pub(super) fn entry_outside_gap(&self, offset: Offset) -> Option<Entry> {
-        let entry = self.unfinished.get(offset)?;
+        let entry = self.unfinished.get(offset).filter(|entry| !entry.state.is_reported())?;
         (offset >= self.log_start_offset || !entry.state.awaits_delivery()).then_some(entry)
     }
 }

@@ -148,7 +148,8 @@ fn show(now: Now, offset: Offset, Entry { state, deliveries }: Entry) -> Unfinis
         | State::Blocked
         | State::Archiving { .. }
         | State::Parked
-        | State::Kept => {}
+        | State::Kept
+        | State::Reported { .. } => {}
     }
     record
 }

@@ -3,10 +3,10 @@
 use tidemark_protocol::{
     Offset,
     messages::{
-        QueueOutcome::{self, Accept, Reject, Release},
+        QueueOutcome::{self, Accept, Reject, Release, Return},
         RecordChange, RecordState,
     },
-    queue::setting,
+    queue::{report_lease, setting},
 };
 use tidemark_queue::{Demand, GapConfirmation, KEPT_SPANS_MAX, Queue};
 
@@ -169,4 +169,49 @@ fn a_gap_is_reported_until_a_worker_confirms_it() {
     let confirmation = GapConfirmation::Given { records: 2, log_start_offset: 6 };
     assert_eq!(fetch(&mut rig, 6, confirmation).0, 0);
     assert_eq!(fetch(&mut rig, 6, GapConfirmation::Pending).1, 1);
+}
+
+/// Returns how many deleted records a gateway is told of, and the offset that it gets.
+fn relay(rig: &mut Rig, log_start: Offset, holder: u64) -> (u64, Option<Offset>) {
+    let demand = Demand { gap: GapConfirmation::Relayed, ..Demand::new(holder, 1, LOCK_MS) };
+    rig.queue.set_log_start(log_start);
+    rig.queue.acquire(rig.now, Demand { records_max: 0, ..demand });
+    rig.settle();
+    let acquired = rig.queue.acquire(rig.now, demand);
+    (acquired.deleted_records, acquired.ranges.first().map(|range| range.start))
+}
+
+#[test]
+fn only_a_record_that_came_with_a_relayed_report_confirms_it() {
+    let mut rig = Rig::new(&[]);
+    rig.append([(None, None); 20]);
+    assert_eq!(relay(&mut rig, 0, 1), (0, Some(0)));
+    assert_eq!(relay(&mut rig, 4, 2), (3, Some(4)));
+    rig.acknowledge(1, 0, Accept).unwrap();
+    rig.acknowledge(2, 4, Return).unwrap();
+    assert_eq!(relay(&mut rig, 4, 3), (3, Some(4)));
+    assert_eq!(relay(&mut rig, 7, 4), (5, Some(7)));
+    rig.acknowledge(3, 4, Accept).unwrap();
+    rig.acknowledge(report_lease(3), 3, Accept).unwrap();
+    assert_eq!(relay(&mut rig, 7, 5), (5, Some(8)), "those were told of fewer records");
+    rig.acknowledge(4, 7, Accept).unwrap();
+    assert_eq!(relay(&mut rig, 7, 6), (0, Some(9)));
+    assert_eq!(rig.queue.take_counters().expired, 5);
+}
+
+#[test]
+fn a_relayed_report_outlasts_its_leader_and_blocks_no_key() {
+    let mut rig = Rig::new(&[(setting::ORDER, "key")]);
+    rig.append([(Some(1), None); 10]);
+    rig.settle();
+    for holder in [1, 2] {
+        assert_eq!(relay(&mut rig, 3, holder), (3, Some(3)));
+        assert_eq!(rig.stored().1.first().map_or(3, |record| record.offset), 3);
+        rig.queue = rig.reopened();
+    }
+    assert_eq!(fetch(&mut rig, 3, GapConfirmation::Pending).0, 3, "a native worker is told too");
+    rig.acknowledge(report_lease(3), 2, Accept).unwrap();
+    rig.settle();
+    rig.queue = rig.reopened();
+    assert_eq!(relay(&mut rig, 3, 3), (0, Some(3)));
 }

@@ -45,7 +45,7 @@ pub struct Fetch<'a> {
     pub partitions: &'a [TopicPartition],
     /// Without records, the fetch only waits until one is available.
     pub demand: Demand,
-    /// See [`QueueFetchRequest::confirmed_gaps`].
+    /// See [`QueueFetchRequest::confirmed_gaps`]. Without them, `demand` says how gaps are confirmed.
     pub confirmed_gaps: Option<&'a BTreeMap<TopicPartition, QueueGap>>,
     pub max_bytes: usize,
     /// Otherwise the response may have more records, up to the end of a batch.
@@ -203,7 +203,7 @@ impl Fetch<'_> {
 
     fn gap_confirmation(self, id: TopicPartition) -> GapConfirmation {
         match self.confirmed_gaps.map(|gaps| gaps.get(&id)) {
-            None => GapConfirmation::Unsupported,
+            None => self.demand.gap,
             Some(None) => GapConfirmation::Pending,
             Some(Some(&QueueGap { records, log_start_offset, .. })) => {
                 GapConfirmation::Given { records, log_start_offset }
@@ -267,15 +267,19 @@ pub async fn fetch(
     partitions.rotate_left(first.unwrap_or(0));
     let holder = lease(&request.member, random);
     let lock_ms = lock_ms(&settings, request.lock_ms)?;
-    let confirmed_gaps = request.confirmed_gaps.as_ref();
+    let confirmed_gaps = request.confirmed_gaps.as_ref().filter(|_| !request.relays_gaps);
     let confirmed_gaps =
         confirmed_gaps.map(|gaps| gaps.iter().map(|gap| (gap.partition, *gap)).collect());
+    let mut demand = Demand::new(holder, request.max_records.into(), lock_ms);
+    if request.relays_gaps {
+        demand.gap = GapConfirmation::Relayed;
+    }
     let fetch = Fetch {
         broker,
         group,
         settings: &settings,
         partitions: &partitions,
-        demand: Demand::new(holder, request.max_records.into(), lock_ms),
+        demand,
         confirmed_gaps: confirmed_gaps.as_ref(),
         max_bytes: throttle.limit(request.max_bytes) as usize,
         limits_records: true,

@@ -27,6 +27,7 @@ fn workers(all: &mut Vec<Sample>) {
     part(all, &fetched.partitions[0]);
     let mut fetch = QueueFetchRequest::new(group(), vec![TOPIC], 10);
     fetch.confirmed_gaps = Some(Vec::new());
+    fetch.relays_gaps = true;
     api(all, &fetch, fetched);
     let outcome = RecordOutcome::new(PARTITION, 41, 7, QueueOutcome::Accept);
     let mut acknowledged = QueueAcknowledgeResponse::default();
