@@ -264,6 +264,11 @@ impl PartitionView {
         *lock(&self.markers) = offsets;
     }
 
+    /// The last deleted offsets that are known to have had no record.
+    pub fn deleted_markers(&self) -> Range<Offset> {
+        lock(&self.markers).clone()
+    }
+
     /// The first offset from `offset` on that may have had a record.
     pub fn skip_markers(&self, offset: Offset) -> Offset {
         let known = lock(&self.markers);

@@ -105,6 +105,10 @@ pub struct ReplicaPushHeader {
     /// and earlier ones are deleted. Missing entries are unknown.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deleted_below: Vec<Option<Offset>>,
+    /// For each of `partitions`: the start and the end of the last deleted offsets that had no record, such as
+    /// transaction markers. Missing entries are unknown. If it has entries, so has `deleted_below`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub deleted_markers: Vec<(Offset, Offset)>,
 }
 
 /// A leader's answer for one partition.

@@ -49,6 +49,19 @@ impl<D: Disk> Log<D> {
         };
         let earlier = self.deleted_markers();
         let start = if earlier.end == first { earlier.start } else { first };
+        self.store_deleted_markers(start..end)
+    }
+
+    /// Whether another replica's markers are deleted here too, and are later or more than the known ones.
+    pub fn lacks_deleted_markers(&self, theirs: &Range<Offset>) -> bool {
+        let own = self.deleted_markers();
+        let is_more = theirs.end > own.end || theirs.end == own.end && theirs.start < own.start;
+        is_more && !theirs.is_empty() && theirs.end <= self.log_start_offset()
+    }
+
+    /// Replaces the record. After an error it is in effect until the log is closed.
+    pub fn store_deleted_markers(&mut self, offsets: Range<Offset>) -> Result<(), DiskError> {
+        let Range { start, end } = offsets;
         self.deleted_markers = Record { incarnation: self.meta.incarnation, start, end };
         if !self.dir_exists {
             return Ok(());

@@ -90,12 +90,7 @@ impl ReplicaAnswer {
             batch_bytes: 0,
             refusal: None,
         };
-        let with = |push, batches: FileSlice| {
-            let headers_crc = batches.headers_crc();
-            // After the log start in `push`, which it explains because it is recorded first.
-            let deleted_below = view.and_then(|view| view.start().deleted_below);
-            PushedAnswer { push, batches, headers_crc, deleted_below, next_offset: None }
-        };
+        let with = |push, batches| explained(push, batches, view);
         let refused_with = |why, payload: Bytes| {
             let batch_bytes = u32::try_from(payload.len()).expect("a batch is shorter than 4 GiB");
             with(ReplicaPush { refusal: Some(why), batch_bytes, ..push }, payload.into())
@@ -160,6 +155,19 @@ async fn with_payload(
         Ok(Some(producers)) => (why, producers),
         Ok(None) | Err(_) => (ReplicaRefusal::Error { code: ErrorCode::NotLeader }, Bytes::new()),
     }
+}
+
+/// An answer with what the leader knows about the offsets below its log start.
+fn explained(
+    push: ReplicaPush,
+    batches: FileSlice,
+    view: Option<&Arc<PartitionView>>,
+) -> PushedAnswer {
+    let headers_crc = batches.headers_crc();
+    // After the log start in `push`, which it explains because it is recorded first.
+    let deleted_below = view.and_then(|view| view.start().deleted_below);
+    let deleted_markers = view.map_or(0..0, |view| view.deleted_markers());
+    PushedAnswer { push, batches, headers_crc, deleted_below, deleted_markers, next_offset: None }
 }
 
 fn refusal(view: &PartitionView, failure: &Failure) -> ReplicaRefusal {

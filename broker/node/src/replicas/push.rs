@@ -1,5 +1,7 @@
 //! A push from a leader to a follower: how answers go into its frame, and how they come out again.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use tidemark_protocol::{
     Offset,
@@ -16,6 +18,8 @@ pub struct PushedAnswer {
     pub(crate) headers_crc: u32,
     /// See [`ReplicaPushHeader::deleted_below`].
     pub deleted_below: Option<Offset>,
+    /// See [`ReplicaPushHeader::deleted_markers`].
+    pub(crate) deleted_markers: Range<Offset>,
     /// Where batches of the log end. It does not travel.
     pub(super) next_offset: Option<Offset>,
 }
@@ -31,7 +35,13 @@ pub struct Push {
 
 impl Push {
     pub fn add(&mut self, answer: PushedAnswer) {
-        if answer.deleted_below.is_some() {
+        let markers = answer.deleted_markers;
+        if !markers.is_empty() {
+            self.header.deleted_markers.resize(self.header.partitions.len(), (0, 0));
+            self.header.deleted_markers.push((markers.start, markers.end));
+        }
+        // Fields are identified by their positions, so only the last ones can be left out.
+        if answer.deleted_below.is_some() || !markers.is_empty() {
             self.header.deleted_below.resize(self.header.partitions.len(), None);
             self.header.deleted_below.push(answer.deleted_below);
         }
@@ -53,18 +63,27 @@ impl Push {
         header: ReplicaPushHeader,
         mut payload: Bytes,
     ) -> Result<Vec<PushedAnswer>, &'static str> {
-        let ReplicaPushHeader { partitions, headers_crcs, deleted_below } = header;
+        let ReplicaPushHeader { partitions, headers_crcs, deleted_below, deleted_markers } = header;
         if headers_crcs.len() != partitions.len() {
             return Err("it does not have one checksum for each partition");
         }
         let mut reasons = deleted_below.into_iter();
+        let mut markers = deleted_markers.into_iter();
         let answers = partitions.into_iter().zip(headers_crcs).map(|(push, headers_crc)| {
             if push.batch_bytes as usize > payload.len() {
                 return Err("it is shorter than it says");
             }
             let batches = payload.split_to(push.batch_bytes as usize).into();
             let deleted_below = reasons.next().flatten();
-            Ok(PushedAnswer { push, batches, headers_crc, deleted_below, next_offset: None })
+            let deleted_markers = markers.next().map_or(0..0, |(start, end)| start..end);
+            Ok(PushedAnswer {
+                push,
+                batches,
+                headers_crc,
+                deleted_below,
+                deleted_markers,
+                next_offset: None,
+            })
         });
         answers.collect()
     }
@@ -93,6 +112,7 @@ mod tests {
                 batches: Bytes::from_static(batches).into(),
                 headers_crc: headers_crc + partition,
                 deleted_below: (partition == 1).then_some(5),
+                deleted_markers: if partition == 2 { 3..4 } else { 0..0 },
                 next_offset: None,
             });
         }
@@ -107,6 +127,8 @@ mod tests {
         assert_eq!(found, [(&b"one"[..], 10), (b"", 11), (b"three", 12)]);
         let reasons: Vec<_> = answers.iter().map(|one| one.deleted_below).collect();
         assert_eq!(reasons, [None, Some(5), None]);
+        let markers: Vec<_> = answers.iter().map(|one| one.deleted_markers.clone()).collect();
+        assert_eq!(markers, [0..0, 0..0, 3..4]);
 
         assert!(Push::answers(push.header.clone(), "onethre".into()).is_err());
         let mut lacking = push.header;

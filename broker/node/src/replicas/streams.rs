@@ -297,7 +297,14 @@ impl Link {
         node.metrics.cluster().received(payload.len() as u64);
         let (mut batch, is_throttled) = (ShardBatch::default(), self.throttle.budget.is_bounded());
         for answer in Push::answers(header, payload)? {
-            let PushedAnswer { push, batches: bytes, headers_crc, deleted_below, .. } = answer;
+            let PushedAnswer {
+                push,
+                batches: bytes,
+                headers_crc,
+                deleted_below,
+                deleted_markers,
+                ..
+            } = answer;
             // Only replicas that catch up count against the bound on copying.
             if is_throttled && !bytes.is_empty() && !is_in_sync(node, push.partition) {
                 self.throttle.budget.spend(bytes.len());
@@ -307,7 +314,7 @@ impl Link {
             // question.
             let shard = node.shard_of(push.partition);
             let answer = LeaderAnswer::new(self.leader, push, bytes.into(), headers_crc)
-                .explained(deleted_below);
+                .explained(deleted_below, deleted_markers);
             if batch.add(shard, Command::LeaderAnswer(Box::new(answer))).await.is_err() {
                 return Err("the broker is stopping".to_owned());
             }

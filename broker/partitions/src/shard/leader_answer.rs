@@ -1,5 +1,7 @@
 //! A leader's answer, as a follower's stream prepares it for the shard.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 use tidemark_protocol::{
     BrokerId, Offset, TopicPartition,
@@ -23,6 +25,8 @@ pub struct LeaderAnswer {
     /// The unconfirmed end that the follower has to store before its position counts.
     pub(super) unconfirmed_end: Option<Offset>,
     deleted_below: Option<Offset>,
+    /// The leader's last deleted offsets that had no record.
+    pub(super) deleted_markers: Range<Offset>,
 }
 
 impl LeaderAnswer {
@@ -35,6 +39,7 @@ impl LeaderAnswer {
             batches: Ok(Vec::new()),
             unconfirmed_end: None,
             deleted_below: None,
+            deleted_markers: 0..0,
         };
         if headers_crc != FileSlice::from(payload.clone()).headers_crc() {
             let problem = "the batches differ from those that the leader read: they were corrupted in transit, or the leader has since truncated its log";
@@ -53,10 +58,10 @@ impl LeaderAnswer {
         answer
     }
 
-    /// Adds the reason for the leader's log start.
+    /// Adds the reason for the leader's log start, and the markers below it.
     #[must_use]
-    pub fn explained(self, deleted_below: Option<Offset>) -> Self {
-        Self { deleted_below, ..self }
+    pub fn explained(self, deleted_below: Option<Offset>, deleted_markers: Range<Offset>) -> Self {
+        Self { deleted_below, deleted_markers, ..self }
     }
 
     /// The leader's start, as far as this answer has it.
@@ -83,6 +88,7 @@ impl LeaderAnswer {
         };
         let ReplicaPush { refusal, removals_end, log_start_offset, .. } = self.push;
         match refusal {
+            _ if log.lacks_deleted_markers(&self.deleted_markers) => true,
             Some(ReplicaRefusal::Diverging { .. } | ReplicaRefusal::OutOfRange { .. }) => true,
             Some(ReplicaRefusal::Error { .. }) => self.unconfirmed_end.is_some(),
             None => {

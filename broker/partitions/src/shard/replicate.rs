@@ -197,7 +197,7 @@ impl Partition {
 
     fn leader_answer(&mut self, answer: LeaderAnswer, context: &mut ShardContext) {
         let leaders_start = answer.start();
-        let LeaderAnswer { leader, push, batches, unconfirmed_end, .. } = answer;
+        let LeaderAnswer { leader, push, batches, unconfirmed_end, deleted_markers, .. } = answer;
         let followed = self.replica.following().filter(|(followed, _)| *followed == leader);
         let Some((_, epoch)) = followed else { return };
         let answer = match push.refusal {
@@ -245,8 +245,8 @@ impl Partition {
         self.step(Event::Fetched(fetched), context);
         (context.incoming, context.earlier_producers) = (None, None);
         context.leaders_start = Start::default();
-        if is_of_epoch && self.lacks_deletion(leaders_start) {
-            self.record_start(leaders_start.up_to(self.log.log_start_offset()));
+        if is_of_epoch {
+            self.learn_of_deletions(leaders_start, deleted_markers);
         }
         self.publish_refusal();
         if is_of_epoch && !is_refusal {

@@ -1,6 +1,8 @@
 //! Raises the local start of a log. Each rise is recorded with its reason first; see
 //! [`tidemark_tiering::boundary`].
 
+use std::ops::Range;
+
 use tidemark_protocol::{ErrorCode, Failure, Offset};
 use tidemark_replication::Event;
 use tidemark_runtime::{disk::watch::DiskState, metrics::disk::Deletion};
@@ -50,6 +52,19 @@ impl Partition {
     pub(super) fn lacks_deletion(&self, leaders: Start) -> bool {
         let offloaded = self.log.offloaded();
         !offloaded.is_empty() && leaders.deleted_below > Some(offloaded.start)
+    }
+
+    /// Records what the leader knows about the offsets below this replica's log start.
+    pub(super) fn learn_of_deletions(&mut self, leaders: Start, markers: Range<Offset>) {
+        if self.lacks_deletion(leaders) {
+            self.record_start(leaders.up_to(self.log.log_start_offset()));
+        }
+        if self.log.lacks_deleted_markers(&markers) {
+            if let Err(error) = self.log.store_deleted_markers(markers) {
+                tracing::debug!(partition = %self.view.name(), %error, "cannot record deleted markers");
+            }
+            self.view.set_deleted_markers(self.log.deleted_markers());
+        }
     }
 
     /// Returns the new log start.

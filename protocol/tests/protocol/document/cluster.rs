@@ -232,6 +232,7 @@ fn replication(all: &mut Vec<Sample>) {
         partitions: [&[push][..], &refused].concat(),
         headers_crcs: vec![0x1234_5678, 0, 0, 0],
         deleted_below: vec![Some(2), None],
+        deleted_markers: vec![(4, 5)],
     };
     header(all, Api::Replicate, FrameKind::Push, &pushed);
 }

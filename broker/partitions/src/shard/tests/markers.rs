@@ -418,3 +418,20 @@ fn every_replica_knows_that_deleted_markers_were_no_records_also_after_a_restart
         assert_eq!(skipped(&pair), [0, 3, 3], "node {node} after its restart");
     }
 }
+
+#[test]
+fn a_replica_that_copies_a_partition_learns_which_deleted_offsets_were_markers() {
+    let mut pair = Pair::new();
+    pair.assign(1, 1, 1, &[1]);
+    let asked = pair.unverified(part(0, 0));
+    pair.verified(asked).unwrap();
+    pair.end(1, 1, true, COORDINATOR_EPOCH).unwrap();
+    assert_eq!(pair[1].trim(Some(2)), Ok(2));
+    pair.assign(2, 1, 1, &[1]);
+    pair.pump();
+    let skipped = |pair: &Pair| [0, 1].map(|offset| pair[2].view.skip_markers(offset));
+    assert_eq!(pair[2].view.log_start_offset(), 2);
+    assert_eq!(skipped(&pair), [0, 2]);
+    pair.lose_power(2);
+    assert_eq!(skipped(&pair), [0, 2]);
+}

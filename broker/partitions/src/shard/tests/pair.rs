@@ -567,8 +567,10 @@ impl Pair {
             refusal,
         };
         if self[to.follower.broker_id].me == to.follower {
-            let answer = LeaderAnswer::new(leader, push, bytes.into(), crc)
-                .explained(self[leader].view.start().deleted_below);
+            let answer = LeaderAnswer::new(leader, push, bytes.into(), crc).explained(
+                self[leader].view.start().deleted_below,
+                self[leader].view.deleted_markers(),
+            );
             self[to.follower.broker_id].tell(Command::LeaderAnswer(Box::new(answer)));
         }
     }
