@@ -256,7 +256,9 @@ impl<'a> ConsumerMembership<'a> {
         id: &str,
         owned: Option<&BTreeSet<TopicPartition>>,
     ) {
-        let (known, next) = self.next_current(name, id, owned);
+        let presumed = owned.is_none().then(|| self.presumed_report(name, id)).flatten();
+        let (known, next) = self.next_current(name, id, owned.or(presumed.as_ref()));
+        self.note_unreported(name, id, owned, known.as_ref(), &next);
         if known.as_ref() == Some(&next) {
             return;
         }
@@ -266,6 +268,44 @@ impl<'a> ConsumerMembership<'a> {
         self.update_revocation_timer(now, name, id);
         if frees_partitions {
             self.release_waiting_heartbeats(name);
+        }
+    }
+
+    /// What a silent member owns, if it only has to revoke partitions of deleted topics that it has never
+    /// reported. librdkafka skips a topic whose name it cannot look up, and then has no change to report.
+    fn presumed_report(&self, name: &str, id: &str) -> Option<BTreeSet<TopicPartition>> {
+        let unreported = self.context.soft_state.get(name)?.unreported.get(id)?;
+        let current = self.context.state.group(name)?.currents.get(id)?;
+        let was_never_used =
+            |partition| unreported.contains(partition) && !self.context.topics.contains(partition);
+        (current.state == MemberState::Unrevoked && current.revoking.iter().all(was_never_used))
+            .then(|| current.assigned.clone())
+    }
+
+    /// A heartbeat without `owned` repeats the member's last report.
+    fn note_unreported(
+        &mut self,
+        name: &str,
+        id: &str,
+        owned: Option<&BTreeSet<TopicPartition>>,
+        known: Option<&Current>,
+        next: &Current,
+    ) {
+        if owned.is_none() && known == Some(next) {
+            return;
+        }
+        let all = &mut self.context.soft_state_mut(name).unreported;
+        let before = all.remove(id).unwrap_or_default();
+        let is_reported = |partition: &TopicPartition| match owned {
+            Some(owned) => owned.contains(partition),
+            None => {
+                known.is_some_and(|known| known.holds(partition)) && !before.contains(partition)
+            }
+        };
+        let unreported: BTreeSet<_> =
+            next.held().filter(|one| !is_reported(one)).copied().collect();
+        if !unreported.is_empty() {
+            all.insert(id.to_owned(), unreported);
         }
     }
 

@@ -88,6 +88,8 @@ pub(super) struct SoftState {
     /// The partitions that a classic member gave up before it joined. They are free once it has
     /// asked for its assignment.
     pub(super) given_up: BTreeMap<String, BTreeSet<TopicPartition>>,
+    /// The partitions that a member has been given, and that its last report does not list.
+    pub(super) unreported: BTreeMap<String, BTreeSet<TopicPartition>>,
     pub(super) classic: Option<ClassicGroup>,
     pub(super) streams: StreamsSoftState,
     pub(super) matches: Matches,

@@ -65,6 +65,7 @@ impl Context {
         let soft_state = self.soft_state_mut(group);
         soft_state.sequences.remove(member);
         soft_state.given_up.remove(member);
+        soft_state.unreported.remove(member);
         soft_state.streams.reports_due_ms.remove(member);
         self.cancel_revocation(group, member);
         let (group, member) = (group.to_owned(), member.to_owned());
