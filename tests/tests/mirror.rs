@@ -3,6 +3,7 @@
 mod blockers;
 mod cutover;
 mod fail_back;
+mod slow_source;
 
 use std::{
     fs::{self, Permissions},

@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::{
     Mirrors, log, source_failure,
-    verify::{Part, Sides},
+    verify::{Part, Reading, Sides},
 };
 
 /// How long the source's quota may hold back one request.
@@ -58,7 +58,11 @@ async fn source_start(sides: &mut Sides<'_>) -> Result<Offset, Failure> {
 }
 
 async fn read(sides: &mut Sides<'_>, from: Offset) -> Result<Part, Failure> {
-    sides.read(from, Instant::now() + QUOTA_TIMEOUT).await?.ok_or_else(throttled)
+    match sides.read(from, Instant::now() + QUOTA_TIMEOUT).await? {
+        Reading::Part(part) => Ok(part),
+        Reading::Throttled => Err(throttled()),
+        Reading::OutOfRange(failure) => Err(failure),
+    }
 }
 
 /// Compares the last batch, which begins at `last`. If compaction has removed it, earlier records still

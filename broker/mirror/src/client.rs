@@ -2,6 +2,7 @@
 
 mod confirm;
 mod controller;
+mod hangs;
 
 use std::{
     collections::BTreeMap,
@@ -95,6 +96,8 @@ pub(super) struct Client {
     /// The size of requests and responses since [`Self::take_traffic`], and of the last metadata.
     traffic_bytes: u64,
     metadata_bytes: u64,
+    /// See [`Self::take_silence`].
+    silence: Duration,
     controller_check: Option<controller::ControllerCheck>,
 }
 
@@ -114,6 +117,7 @@ impl Client {
             pace: None,
             traffic_bytes: 0,
             metadata_bytes: 0,
+            silence: Duration::ZERO,
             controller_check: None,
         }
     }
@@ -154,7 +158,11 @@ impl Client {
             // After a refusal, the last list needs witnesses too.
             let last =
                 last.filter(|it| self.candidates.is_empty() || it.brokers != cluster.brokers);
-            let Err(why) = self.origin.accept(&self.node, last.as_deref(), &cluster).await else {
+            let asked_at = Instant::now();
+            let accepted = self.origin.accept(&self.node, last.as_deref(), &cluster).await;
+            // This takes long only if a witness is silent.
+            self.silence += asked_at.elapsed();
+            let Err(why) = accepted else {
                 // A broker that is cut off from its controller keeps answering with old metadata.
                 self.turn += usize::from(*self.cluster == cluster);
                 self.origin.cluster_id.get_or_insert_with(|| cluster.id.clone());
@@ -225,8 +233,9 @@ impl Client {
         let proven = known.and_then(|known| addresses.iter().position(|it| *it == known.address));
         order.extend(proven.filter(|at| !order.contains(at)));
         let (mut problem, before) = (None, self.traffic_bytes);
-        for at in order {
-            match self.call_at(&addresses[at], &[call]).await {
+        for (attempt, &at) in order.iter().enumerate() {
+            let untried: Vec<_> = order[attempt + 1..].iter().map(|it| &addresses[*it]).collect();
+            match self.call_unless_hung(&addresses[at], &[call], &untried).await {
                 Ok(mut cluster) => {
                     let bytes = std::mem::replace(&mut self.traffic_bytes, before) - before;
                     (self.turn, self.detour) = (at, problem);
@@ -272,10 +281,11 @@ impl Client {
         &mut self,
         call: &C,
     ) -> Result<Result<i16, String>, String> {
-        let address = self.address(self.any_broker())?;
+        let broker = self.any_broker();
+        let address = self.address(broker)?;
         if !self.connections.contains_key(&address) {
-            let connection = self.origin.connect(&self.node, &address).await?;
-            self.connections.insert(address.clone(), connection);
+            // A request that succeeds leaves its connection open.
+            self.call(broker, Metadata::BROKERS).await?;
         }
         Ok(self.connections[&address].version(call))
     }
@@ -330,9 +340,13 @@ impl Client {
         calls: &[C],
     ) -> Result<Vec<C::Response>, String> {
         let address = self.address(broker)?;
+        // Periodic work is repeated soon, whereas a command would fail.
+        let (cluster, gives_up) = (Arc::clone(&self.cluster), self.pace.is_some());
+        let others: Vec<_> =
+            cluster.brokers.values().filter(|it| gives_up && **it != address).collect();
         let mut responses = Vec::new();
         for some in calls.chunks(PIPELINED_MAX) {
-            responses.extend(self.call_at(&address, some).await?);
+            responses.extend(self.call_unless_hung(&address, some, &others).await?);
         }
         Ok(responses)
     }

@@ -73,8 +73,8 @@ impl Connection {
         Ok(it)
     }
 
-    /// Connects, and learns the versions of the broker's requests.
-    async fn connect(
+    /// Connects, and learns the versions of the broker's requests. It does not log in.
+    pub(super) async fn connect(
         node: &Arc<Node>,
         source: &Source,
         host: &str,

@@ -115,10 +115,10 @@ async fn repeat(mirrors: &Mirrors, name: &str, origin: &Origin, task: Task) -> I
     loop {
         let began = Instant::now();
         let outcome = Box::pin(round(mirrors, name, &mut client, task)).await;
-        let mut took = began.elapsed();
         let state = mirrors.state(name);
+        // Waiting for a silent broker or for records costs the source nothing.
+        let mut took = began.elapsed().saturating_sub(client.take_silence());
         if matches!(task, Task::Offsets(_)) {
-            // Waiting for records costs the source nothing.
             took = took.saturating_sub(lock(&state.report).offsets_wait.took);
         }
         failing_since = outcome.is_err().then(|| failing_since.unwrap_or(began));
@@ -167,9 +167,10 @@ async fn round(
     topics::note_completeness(mirrors, name).await;
     client.refresh().await?;
     let mut findings = topics::follow(mirrors, name, client, Pass::Follow).await?;
+    findings.extend(access::follow(mirrors, name, client).await?);
+    // The rest only reports, and can fail because of a single broker.
     let absent = topics::absent(client, &mirrors.node.image(), name).await?;
     findings.extend(topics::describe_absent(&absent, name));
-    findings.extend(access::follow(mirrors, name, client).await?);
     findings.extend(client.watch_controller().await?);
     findings.extend(findings::written_after_promotion(mirrors, name, client).await);
     Ok(findings)

@@ -1,10 +1,10 @@
 //! Compares a mirrored partition with its source, one part at a time.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use tidemark_mirror_core::{
     compare::{self, Comparison},
-    kafka::{self, Limit},
+    kafka::{self, Limit, code},
     parse,
 };
 use tidemark_partitions::view::PartitionView;
@@ -26,6 +26,8 @@ use crate::{
 
 /// As many as the CLI compares at a time. Each knows for how long the source's quota holds it back.
 const SPARE_CLIENTS_MAX: usize = 8;
+/// How far ahead of the source's trims a part is read, as a multiple of what they deleted during the last attempt.
+const LEAD_FACTOR: u64 = 2;
 
 pub(crate) async fn verify(
     mirrors: &Mirrors,
@@ -82,26 +84,70 @@ async fn verify_part(
             return Ok(response);
         }
     }
-    let part = match sides.read(response.next, deadline).await {
-        // The next request finds out whether the source has deleted these records, too.
-        Err(Failure { code: ErrorCode::OffsetOutOfRange, .. })
-            if sides.view.log_start_offset() > local_start =>
-        {
-            None
+    compare_despite_trims(sides, response, local_start, deadline).await
+}
+
+/// Compares the first part that the source still has at or after `response.next`.
+///
+/// A source that is trimmed more often than once per round trip never serves its log start. So a part ahead of
+/// the trims is compared instead. That part counts only once the log start has reached it, because no record that
+/// the source keeps may be skipped.
+async fn compare_despite_trims(
+    sides: &mut Sides<'_>,
+    mut response: VerifyMirrorResponse,
+    local_start: Offset,
+    deadline: Instant,
+) -> Result<VerifyMirrorResponse, Failure> {
+    let mut ahead: Option<Compared> = None;
+    let compared = loop {
+        let failure = match sides.read(response.next, deadline).await? {
+            Reading::Part(part) => break sides.compare_from(response.next, part).await?,
+            Reading::Throttled => return Ok(response),
+            Reading::OutOfRange(failure) => failure,
+        };
+        let Some(start) = sides.source_limit(Limit::Start, deadline).await? else {
+            return Ok(response);
+        };
+        if start <= response.next {
+            // If only the copy has deleted these records, the next request reports that as a difference.
+            let is_copy_trimmed = sides.view.log_start_offset() > local_start;
+            return if is_copy_trimmed { Ok(response) } else { Err(failure) };
         }
-        part => part?,
+        let lead = (start - response.next).saturating_mul(LEAD_FACTOR);
+        response.next = start;
+        if let Some(reached) = ahead.take_if(|part| part.offsets.start <= start) {
+            break reached;
+        }
+        if start >= response.end {
+            return Ok(response);
+        }
+        let from = start.saturating_add(lead).min(response.end - 1);
+        if ahead.is_none()
+            && let Reading::Part(part) = sides.read(from, deadline).await?
+        {
+            ahead = Some(sides.compare_from(from, part).await?);
+        }
     };
-    let Some(part) = part else { return Ok(response) };
-    // The first batch may begin below the log start.
-    let first = part.ours.first().map(|it| it.header).filter(|it| it.record_count > 0);
-    let trimmed = first.map_or(0, |it| response.next.saturating_sub(it.base_offset));
-    response.next = part.end;
-    let comparison = sides.compare(part).await?;
-    // Each side compacts on its own schedule.
-    let one_sided = comparison.one_sided.filter(|_| !sides.is_compacted);
-    response.difference = comparison.different.into_iter().chain(one_sided).min();
-    response.equal_records = comparison.equal.saturating_sub(trimmed);
+    response.next = response.next.max(compared.offsets.end);
+    response.difference = compared.difference;
+    response.equal_records = compared.equal_records;
     Ok(response)
+}
+
+/// The verdict on one part.
+struct Compared {
+    offsets: Range<Offset>,
+    difference: Option<Offset>,
+    equal_records: u64,
+}
+
+/// The outcome of [`Sides::read`].
+pub(super) enum Reading {
+    Part(Part),
+    /// The source has throttled until the deadline.
+    Throttled,
+    /// One side lacks the offset, which a trim may have deleted a moment ago.
+    OutOfRange(Failure),
 }
 
 /// A mirrored partition and its source.
@@ -176,27 +222,54 @@ impl<'a> Sides<'a> {
         limits.remove(&()).transpose().map_err(source_failure)
     }
 
-    /// Reads from an offset below the copy's high watermark. `None`: the source has throttled until the
-    /// deadline.
+    /// Reads from an offset below the copy's high watermark.
     pub(super) async fn read(
         &mut self,
         from: Offset,
         deadline: Instant,
-    ) -> Result<Option<Part>, Failure> {
+    ) -> Result<Reading, Failure> {
         self.wanted.offset = from;
         let fetched = fetch::one(&mut self.client, self.leader, &self.wanted, PART_BYTES, deadline);
-        let Some(fetched) = fetched.await.map_err(source_failure)? else { return Ok(None) };
-        let fetched = fetched
-            .map_err(|code| source_failure(format!("the source returned {}", error_name(code))))?;
+        let refusal = |error| source_failure(format!("the source returned {}", error_name(error)));
+        let fetched = match fetched.await.map_err(source_failure)? {
+            None => return Ok(Reading::Throttled),
+            Some(Ok(fetched)) => fetched,
+            Some(Err(error @ code::OFFSET_OUT_OF_RANGE)) => {
+                return Ok(Reading::OutOfRange(refusal(error)));
+            }
+            Some(Err(error)) => return Err(refusal(error)),
+        };
         let theirs = fetch::converted(&self.mirrors.node, fetched.records, from).await;
         let theirs = theirs.map_err(source_failure)?.and_then(|records| parse(records, from));
         let theirs = theirs.map_err(|halt| source_failure(halt.to_string()))?;
-        let ours = log::read(&self.mirrors.node, &self.view, from).await?;
+        let ours = match log::read(&self.mirrors.node, &self.view, from).await {
+            Err(failure) if failure.code == ErrorCode::OffsetOutOfRange => {
+                return Ok(Reading::OutOfRange(failure));
+            }
+            ours => ours?,
+        };
         let next_of = |all: &[Batch]| all.last().map(|batch| batch.header.next_offset());
         let end = next_of(&ours).zip(next_of(&theirs)).map(|(ours, theirs)| ours.min(theirs));
         let empty = || source_failure(format!("the source has no records at offset {from}"));
         let end = end.ok_or_else(empty)?.max(from + 1);
-        Ok(Some(Part { ours, theirs, end, source_end: fetched.high_watermark }))
+        Ok(Reading::Part(Part { ours, theirs, end, source_end: fetched.high_watermark }))
+    }
+
+    /// Judges a part that was read from this offset.
+    async fn compare_from(&mut self, from: Offset, part: Part) -> Result<Compared, Failure> {
+        // The first batch may begin below the log start.
+        let first = part.ours.first().map(|it| it.header).filter(|it| it.record_count > 0);
+        let trimmed = first.map_or(0, |it| from.saturating_sub(it.base_offset));
+        let offsets = from..part.end;
+        let comparison = self.compare(part).await?;
+        // Each side compacts on its own schedule.
+        let one_sided = comparison.one_sided.filter(|_| !self.is_compacted);
+        let difference = comparison.different.into_iter().chain(one_sided).min();
+        Ok(Compared {
+            offsets,
+            difference,
+            equal_records: comparison.equal.saturating_sub(trimmed),
+        })
     }
 
     pub(super) async fn compare(&mut self, part: Part) -> Result<Comparison, Failure> {
