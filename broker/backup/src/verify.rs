@@ -5,15 +5,19 @@
 //! which a lifecycle rule would archive first. Within `scrub_interval`, every object is also downloaded and
 //! verified.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use tidemark_bucket::{
-    BucketError, Entry, Listed, Manifest,
+    BucketError, Entry, Listed, Manifest, ObjectBuilder,
     verify::{self, Inspected},
 };
 use tidemark_node::bucket::millis;
 use tidemark_partitions::remote::Extract;
-use tidemark_protocol::{Failure, Offset, TimestampMs};
+use tidemark_protocol::{
+    Failure, Offset, TimestampMs,
+    batch::{BatchHeader, batches},
+};
+use tidemark_storage::{ReadOutcome, Residency};
 use tokio::time::{Instant, sleep};
 
 use crate::{
@@ -196,8 +200,12 @@ impl Step<'_> {
             let upload = Upload { offsets, extract: None, may_skip, since_ms: entry.since_ms };
             match self.copy(&upload, &mut entries).await {
                 Err(Stop::Outdated) if self.is_inside_batch(entry.end).await? => {
-                    self.copier.jobs.wants_rewrite = true;
-                    return Ok(false);
+                    if !self.view().is_offloaded() {
+                        self.copier.jobs.wants_rewrite = true;
+                        return Ok(false);
+                    }
+                    let from = entries.last().map_or(entry.base, |last| last.end);
+                    entries.push(self.copy_emptied(from..entry.end, entry.since_ms).await?);
                 }
                 outcome => outcome?,
             }
@@ -236,7 +244,7 @@ impl Step<'_> {
     }
 
     /// Whether no batch of the log ends here any more, because a compaction under an earlier cleanup policy
-    /// has merged them. An object that ends here cannot be replaced alone.
+    /// has merged them. Whole batches cannot replace an object that ends here.
     async fn is_inside_batch(&self, offset: Offset) -> Result<bool, Stop> {
         let (node, view) = (self.context.node, Arc::clone(self.view()));
         let metrics = node.metrics.clone();
@@ -244,6 +252,37 @@ impl Step<'_> {
         let extract = node.tasks.blocking().run("read for the bucket", reading).await;
         let is_absent = extract.ok_or(Stop::Outdated)??.end().is_none();
         Ok(is_absent && self.view().reader.log_start_offset() < offset)
+    }
+
+    /// Uploads an object for offsets that are all inside one empty batch of the log. It has that batch, cut to
+    /// these offsets: the next object still has the records after them, which no reader may skip.
+    async fn copy_emptied(
+        &self,
+        offsets: Range<Offset>,
+        since_ms: TimestampMs,
+    ) -> Result<Entry, Stop> {
+        let (reader, from) = (self.view().reader.clone(), offsets.start);
+        let reading = move || match reader.read(from, Offset::MAX, 1, Residency::Any) {
+            Ok(ReadOutcome::Batches { bytes, .. }) => batches(bytes).next()?.ok(),
+            _ => None,
+        };
+        let merged = self.context.node.cold_reads.run(reading).await?.ok_or(Stop::Outdated)?;
+        merged.verify_crc()?;
+        let header = merged.header;
+        let is_covered = header.base_offset <= from && header.next_offset() >= offsets.end;
+        if !is_covered || header.record_count > 0 || header.is_control() {
+            return Err(Stop::Outdated);
+        }
+        let delta = u32::try_from(offsets.end - from - 1).expect("one batch has these offsets");
+        let copy = |bytes: &mut [u8]| {
+            BatchHeader::empty(from, header.leader_epoch, delta, header.max_timestamp).seal(bytes);
+            Ok::<_, Stop>(())
+        };
+        let mut builder = ObjectBuilder::new(from, BatchHeader::BYTES);
+        builder.extend(from, BatchHeader::BYTES, copy, &[])?;
+        let (mut entry, content) = builder.finish(since_ms, self.writer.now_ms());
+        entry.compacted_to = self.view().last_stable_offset();
+        Ok(self.context.handle.bucket.put_object(self.writer.dir(), entry, content).await?)
     }
 
     /// Downloads the object that a consumer could not get, so that the problem is reported until it ends.

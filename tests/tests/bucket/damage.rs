@@ -4,12 +4,16 @@
 use std::{fs, path::Path};
 
 use anyhow::Result;
-use tidemark_protocol::ids::REGISTRY_TOPIC;
+use tidemark_protocol::{
+    batch::{BatchBuilder, Compression},
+    ids::REGISTRY_TOPIC,
+};
 use tidemark_tests::{
     cluster::{self, Cluster, ClusterConfig},
+    raw::{self, Raw},
     rigs::bucket::{
         DEGRADED, PARTIAL, Store, TIERED, assert_holds, await_problem, cluster_id, done, files,
-        moment, produce, run, sync,
+        has_first_segment, moment, produce, run, sync,
     },
     wait::eventually,
 };
@@ -252,4 +256,59 @@ fn a_backup_without_its_newest_catalog_is_not_cleaned() -> Result<()> {
     let refused = run(&cli, &format!("bucket clean {}/{id} --yes", store.url));
     refused.exits(4).says(&["catalog", "nothing was deleted"]);
     Ok(())
+}
+
+#[test]
+fn an_object_that_ends_inside_a_merged_batch_is_replaced_beside_offloaded_records() -> Result<()> {
+    let store = Store::new()?;
+    let config = ClusterConfig::nodes(1).flag("bucket-url", &store.url).flag("bucket-lag", "20s");
+    cluster::with(config.flag("retention-interval", "100ms"), |cluster| {
+        let (cli, mut connection) = (cluster.cli(), Raw::open(cluster.broker(1)?)?);
+        let settings = [("segment_bytes", "1MiB"), ("min_cleanable_dirty_ratio", "0.01")];
+        let partition = connection.create_topic("orders", 1, &settings)?[0];
+        // Until its backup has begun, a leader uploads each record at once.
+        sync(&cli);
+        // Compaction does not merge the last batch of an idempotent producer.
+        let mut write = |key: &str, kilobytes: usize| {
+            let mut builder = BatchBuilder::new(Compression::None);
+            let value = vec![b'x'; kilobytes * 1_000];
+            builder.push(raw::TIMESTAMP_MS, Some(key.as_bytes()), Some(&value), &[]);
+            connection.produce(partition, &builder.build()?)??;
+            anyhow::Ok(())
+        };
+        // Each list is one upload. The second is too large for a later upload to include it again.
+        let uploads: [&[_]; 5] = [
+            &[("a", 900), ("b", 900), ("c", 900)],
+            &[("d", 800), ("old-1", 1)],
+            &[("old-2", 1)],
+            &[("old-1", 1), ("old-2", 1), ("e", 600)],
+            &[("f", 500)],
+        ];
+        for records in uploads {
+            records.iter().try_for_each(|(key, kilobytes)| write(key, *kilobytes))?;
+            sync(&cli);
+        }
+        let offsets =
+            |flags: &str| done(&cli, &format!("consume orders -e -f %o,{flags}")).text().to_owned();
+        done(&cli, "topic alter orders -s cleanup_policy=compact --yes");
+        eventually("a compaction", || Ok(offsets("") == "0,1,2,3,6,7,8,9,"))?;
+        let tiered = "-s remote.storage.enable=true -s local.retention.bytes=1800000";
+        done(&cli, &format!("topic alter orders -s cleanup_policy=delete {tiered} --yes"));
+        eventually("the first segment gone", || {
+            sync(&cli);
+            Ok(!has_first_segment(cluster, 1)?)
+        })?;
+
+        let mut second = store.objects(&cli, "orders")?;
+        second.retain(|path| path.to_string_lossy().contains(&format!("/{:020}-", 3)));
+        assert_eq!(second.len(), 1);
+        fs::remove_file(&second[0])?;
+        sync(&cli);
+        done(&cli, &format!("bucket verify {} --deep", store.url));
+        // The next object still has offset 5, which the disk has merged with offset 4.
+        assert_eq!(offsets(&format!(" --from {}", store.url)), "0,1,2,3,5,6,7,8,9,");
+        done(&cli, "topic restore orders --as restored");
+        assert_eq!(done(&cli, "consume restored -e -f %o,").text(), "0,1,2,3,5,6,7,8,9,");
+        Ok(())
+    })
 }
