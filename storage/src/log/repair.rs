@@ -35,15 +35,17 @@ const NEW_INDEX_FILE: &str = "repair.index.tmp";
 /// How far compaction has changed a log. It decides whether batches of two replicas may be mixed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionState {
-    /// No record is superseded by one below this offset, and none below it is aborted.
+    /// No record is superseded by one below this offset.
     pub cleaned_end: Offset,
+    /// No record below this offset is aborted. It is at least `cleaned_end`.
+    pub aborted_from: Offset,
     /// See [`Log::removals_end`].
     pub removals_end: Offset,
 }
 
 impl CompactionState {
     pub fn new(cleaned_end: Offset, removals_end: Offset) -> Self {
-        Self { cleaned_end, removals_end }
+        Self { cleaned_end, aborted_from: cleaned_end, removals_end }
     }
 }
 

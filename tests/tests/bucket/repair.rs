@@ -3,11 +3,13 @@
 use std::fs;
 
 use anyhow::{Context as _, Result};
+use tidemark_client::{Client, ProducerRecord, TransactionalConfig};
 use tidemark_tests::{
     cluster::{self, Cluster},
     rigs::bucket::{Store, assert_holds, done, files, produce, run, sync},
     wait::eventually,
 };
+use tokio::runtime::Runtime;
 
 /// Stops the node, flips a bit of the record at `offset`, and lets a consumer find that.
 fn corrupt(cluster: &mut Cluster, offset: u64) -> Result<()> {
@@ -45,5 +47,62 @@ fn copied_records_are_repaired_and_others_stay_reported() -> Result<()> {
         eventually("the report", || {
             Ok(run(&cli, "cluster health").text().contains("the backup: they were never copied"))
         })
+    })
+}
+
+/// Commits `first`, aborts `aborted` and commits `last`, each as the key and the value of a record.
+async fn write_transactions(cluster: &Cluster) -> Result<()> {
+    let client = Client::connect(cluster.client_config()).await?;
+    let mut producer = client.transactional_producer(TransactionalConfig::new("shop")).await?;
+    for text in ["first", "aborted", "last"] {
+        producer.begin()?;
+        producer.send(ProducerRecord::to("orders").key(text).value(text)).await?.await?;
+        if text == "aborted" {
+            producer.abort().await?;
+        } else {
+            producer.commit().await?;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn compacted_transactions_are_repaired_without_their_aborted_records() -> Result<()> {
+    let store = Store::new()?;
+    cluster::with(store.copying_on_demand().flag("retention-interval", "100ms"), |cluster| {
+        let cli = cluster.cli();
+        let write = |line: &str| {
+            cli.pipe(&["produce", "orders", "-K", "="], line.as_bytes()).exits(0);
+        };
+        let keys = |flags: &str| {
+            run(&cli, &format!("consume orders -e -f %k, --timeout 2s{flags}")).text().to_owned()
+        };
+        done(&cli, "topic create orders -s segment_ms=1s -s min_cleanable_dirty_ratio=0.01");
+        Runtime::new()?.block_on(write_transactions(cluster))?;
+        // Its size keeps the backup from being replaced by the compacted log.
+        write(&format!("large={}", "x".repeat(100_000)));
+        sync(&cli);
+        done(&cli, "topic alter orders -s cleanup_policy=compact --yes");
+        eventually("a compaction", || {
+            write("tick=tock");
+            Ok(keys(" --read-uncommitted").starts_with("first,last,large,"))
+        })?;
+
+        cluster.terminate(1)?;
+        let segment = files(&cluster.files(1)?.join("topics/orders/0"), Some("log"))?.remove(0);
+        let mut bytes = fs::read(&segment)?;
+        let find = |text: &[u8]| bytes.windows(text.len()).position(|it| it == text);
+        let (from, to) = find(b"first").zip(find(b"last")).context("the segment lacks a record")?;
+        bytes[from..=to].fill(0);
+        fs::write(segment, bytes)?;
+        cluster.start_all()?;
+        keys("");
+        let repaired = || cluster.broker(1)?.metric("tidemark_segments_repaired_total");
+        eventually("the repair", || Ok(repaired()? >= Some(1.0)))?;
+        for flags in ["", " --read-uncommitted"] {
+            eventually("the records", || Ok(keys(flags).starts_with("first,last,large,")))?;
+        }
+        done(&cli, "cluster health --wait 1m");
+        Ok(())
     })
 }

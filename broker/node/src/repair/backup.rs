@@ -8,7 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use tidemark_bucket::{Entry, layout};
 use tidemark_partitions::view::PartitionView;
-use tidemark_protocol::Offset;
+use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader, messages::AbortedRecords};
 use tidemark_storage::CompactionState;
 
 use crate::{
@@ -44,10 +44,12 @@ impl<'a> Backup<'a> {
         first.filter(is_copy).ok_or_else(|| "they were never copied".to_owned())
     }
 
-    /// The first batches of `wanted`, and how far they may have been compacted.
+    /// The first batches of `wanted`, and how far they may have been compacted. Below `compacted_end` they have no
+    /// aborted records, because the log has removed those and no longer knows that they were aborted.
     pub(super) async fn read(
         &self,
         wanted: Range<Offset>,
+        compacted_end: Offset,
     ) -> Result<(Bytes, CompactionState), String> {
         let entry = self.find(wanted.start).await?;
         let size = entry.bytes.try_into().unwrap_or(usize::MAX);
@@ -55,7 +57,36 @@ impl<'a> Backup<'a> {
         let dir = layout::partition(&self.node.cluster_id, self.view.id);
         let object = self.handle.bucket.object(&dir, &entry).await.map_err(|it| it.to_string())?;
         let batches = object.batches(wanted.start, wanted.end.min(entry.end));
-        let bytes: Vec<_> = batches.map(|batch| batch.bytes().clone()).collect();
-        Ok((lease.attach(bytes.concat().into()), CompactionState::new(0, entry.compacted_to)))
+        let now_ms = self.node.clock.wall_ms();
+        let (mut bytes, mut state) = (Vec::new(), CompactionState::new(0, entry.compacted_to));
+        for batch in batches {
+            let is_compacted = batch.header.base_offset < compacted_end;
+            if is_compacted {
+                state.aborted_from = batch.header.next_offset();
+            }
+            if is_compacted && is_aborted(&entry, &batch.header) {
+                bytes.extend_from_slice(&emptied(&batch.header, now_ms));
+            } else {
+                bytes.extend_from_slice(batch.bytes());
+            }
+        }
+        Ok((lease.attach(bytes.into()), state))
     }
+}
+
+fn is_aborted(entry: &Entry, header: &BatchHeader) -> bool {
+    let has_batch = |aborted: &AbortedRecords| {
+        aborted.producer_id == header.producer_id
+            && (aborted.first_offset..=aborted.last_offset).contains(&header.base_offset)
+    };
+    header.is_transactional() && !header.is_control() && entry.aborted.iter().any(has_batch)
+}
+
+/// An aborted batch as compaction leaves it: with its producer and sequences, but in no transaction.
+fn emptied(header: &BatchHeader, now_ms: TimestampMs) -> [u8; BatchHeader::BYTES] {
+    let mut bytes = [0; BatchHeader::BYTES];
+    // A timestamp in the future must not keep it from retention.
+    let max_timestamp = header.max_timestamp.min(now_ms);
+    BatchHeader { attributes: 0, record_count: 0, max_timestamp, ..*header }.seal(&mut bytes);
+    bytes
 }

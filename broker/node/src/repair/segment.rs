@@ -292,7 +292,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
     ) -> Result<(RepairJob, Option<Result<(), String>>), Failure> {
         let Some(backup) = Backup::of(self.node, self.view) else { return Ok((job, None)) };
         let until = wanted.end;
-        let (bytes, theirs) = match backup.read(wanted).await {
+        let (bytes, theirs) = match backup.read(wanted, job.cleaned_end_needed()).await {
             Ok(read) => read,
             Err(why) => return Ok((job, Some(Err(why)))),
         };

@@ -293,7 +293,7 @@ impl<D: Disk> RepairJob<D> {
         let may_be_aborted = header.is_transactional()
             && !header.is_control()
             && self.compacted_end > start
-            && theirs.cleaned_end < end;
+            && theirs.aborted_from < end;
         if lacks_tombstone || may_be_aborted { Err(RepairError::CompactedLess) } else { Ok(()) }
     }
 
