@@ -20,6 +20,7 @@ mod progress;
 mod purge;
 mod reconcile;
 mod restore;
+mod roll_call;
 mod space;
 mod upload;
 mod verify;
@@ -99,7 +100,8 @@ async fn run(coordinators: Arc<Coordinators>, shutdown: Shutdown) {
             catalog::run(context, &report),
             cutting,
             space::run(context),
-            wrong_store::watch(context)
+            wrong_store::watch(context),
+            roll_call::attend(context)
         );
     };
     let backing_up = async {

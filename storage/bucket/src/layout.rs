@@ -2,6 +2,8 @@
 //!
 //! ```text
 //! CLUSTER/in-use
+//! CLUSTER/roll-call
+//! CLUSTER/roll-call-TOKEN
 //! CLUSTER/catalog/NUMBER.json
 //! CLUSTER/claims/NUMBER.json
 //! CLUSTER/consistent-cuts/NUMBER.json
@@ -40,6 +42,16 @@ pub fn catalog(cluster_id: &str) -> String {
 /// The object by which a broker recognizes the store that it has used before.
 pub fn in_use(cluster_id: &str) -> String {
     format!("{cluster_id}/in-use")
+}
+
+/// The object by which a single node asks whether another process runs on a copy of its data. It has a token.
+pub fn roll_call(cluster_id: &str) -> String {
+    format!("{cluster_id}/roll-call")
+}
+
+/// The answer to the [`roll_call`] with this token.
+pub fn roll_call_answer(cluster_id: &str, token: u64) -> String {
+    format!("{}-{token:020}", roll_call(cluster_id))
 }
 
 /// The register of the claims on the cluster's objects.

@@ -6,7 +6,7 @@ use std::{fs, process::Command};
 use anyhow::{Result, ensure};
 use tidemark_tests::{
     cli::Cli,
-    cluster::{self, ClusterConfig},
+    cluster::{self, Cluster, ClusterConfig},
     process::BrokerConfig,
     rigs::bucket::{
         DEGRADED, Store, TIERED, await_problem, done, has_first_segment, produce, records, run,
@@ -66,6 +66,43 @@ fn a_snapshot_that_is_started_beside_its_original_leaves_the_backup_alone() -> R
         produce(&cli, "orders", 200..300);
         sync(&cli);
         assert_eq!(done(&cli, &backup).text(), records(0..300));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_snapshot_with_the_newest_metadata_takes_over_only_from_an_original_that_is_gone() -> Result<()>
+{
+    let (store, dir) = (Store::new()?, tempfile::tempdir()?);
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        produce(&cli, "orders", 0..100);
+        sync(&cli);
+        let start_copy = |name: &str| {
+            let config = BrokerConfig::new(&dir.path().join(name))?.flag("bucket-url", &store.url);
+            config.flag("bucket-lag", "200ms").start()
+        };
+        let take_snapshot = |cluster: &Cluster, name: &str| {
+            let (from, to) = (cluster.files(1)?, dir.path().join(name));
+            ensure!(Command::new("cp").arg("-a").arg(from).arg(to).status()?.success());
+            Ok(())
+        };
+        cluster.pause(1)?;
+        take_snapshot(cluster, "beside")?;
+        cluster.resume(1)?;
+        let beside = start_copy("beside")?;
+        await_problem(&Cli::new(&beside), "runs on a copy of a data directory")?;
+        produce(&cli, "orders", 100..200);
+        sync(&cli);
+
+        cluster.kill(1)?;
+        take_snapshot(cluster, "moved")?;
+        let moved = start_copy("moved")?;
+        produce(&Cli::new(&moved), "orders", 200..300);
+        sync(&Cli::new(&moved));
+        let backup = done(&cli, &format!("consume orders --from {}", store.url));
+        assert_eq!(backup.text(), records(0..300));
         Ok(())
     })
 }
