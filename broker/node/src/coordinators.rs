@@ -102,7 +102,8 @@ pub trait Coordinator: fmt::Debug + Send + Sized + 'static {
         None
     }
 
-    /// Whether the request waits for a coordinator that is loading, instead of being refused at once.
+    /// Whether the request waits for a coordinator that is unavailable. Other requests wait only
+    /// for one that is loading.
     fn waits_until_ready(_request: &Self::Request) -> bool {
         false
     }

@@ -175,10 +175,13 @@ impl<C: Coordinator> Host<C> {
             return self.request_when_ready(now, partition, request, reply);
         }
         let has_parked = self.has_parked(partition);
+        let is_loading = self.is_loading(partition);
         match self.serving(partition) {
             // It must not overtake them. They go on in this turn.
             Ok(_) if has_parked => self.park(now, partition, request, reply),
             Ok(active) => active.request(now, request, reply),
+            // Loading is usually brief, and librdkafka's admin client does not retry.
+            Err(_) if is_loading => self.park(now, partition, request, reply),
             // An error: the request was given up.
             Err(failure) => drop(reply.send(Err(failure))),
         }

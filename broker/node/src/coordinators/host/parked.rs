@@ -55,6 +55,15 @@ impl<C: Coordinator> Host<C> {
         self.slots.get(partition as usize).is_some_and(|slot| !slot.parked.is_empty())
     }
 
+    /// Whether this broker leads the partition, and is reading its log or about to.
+    pub(super) fn is_loading(&self, partition: PartitionIndex) -> bool {
+        self.slots.get(partition as usize).is_some_and(|slot| {
+            let view = slot.partition.as_ref().map(|(view, _)| view);
+            let is_led = view.is_some_and(|view| view.leader_epoch(None).is_ok());
+            is_led && matches!(slot.state, State::Away | State::Loading { .. })
+        })
+    }
+
     pub(super) fn park(
         &mut self,
         now: Now,

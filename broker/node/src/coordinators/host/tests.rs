@@ -20,12 +20,17 @@ use super::{
 const BOTH: &[u32] = &[1, 2];
 
 #[test]
-fn a_request_before_the_log_is_read_says_which_partition_it_waits_for() {
+fn a_request_waits_for_the_log_to_be_read_and_then_says_which_partition_it_waits_for() {
     let mut bench = Bench::new();
     bench.lead(1);
     bench.turn();
     assert!(bench.is_loading());
-    let refused = bench.refusal();
+    let mut early = bench.ask();
+    assert!(early.try_recv().is_err(), "it waits");
+    let mut late = bench.now();
+    late.mono_ms += PARKED_MAX_MS;
+    bench.host().unpark(late, 0);
+    let refused = early.try_recv().unwrap().unwrap_err();
     assert_eq!(refused.code, ErrorCode::CoordinatorLoading);
     assert_eq!(refused.message, "__counters/0 is loading");
     bench.settle();
@@ -90,9 +95,9 @@ fn a_broker_that_does_not_lead_says_so() {
     assert_eq!(bench.refusal().code, ErrorCode::NotCoordinator);
     // It leads, and the host has not looked.
     bench.lead(2);
-    let refused = bench.refusal();
-    assert_eq!(refused.code, ErrorCode::CoordinatorLoading);
-    assert_eq!(refused.message, "__counters/0 is waiting to load");
+    let mut answer = bench.ask();
+    bench.settle();
+    assert_eq!(answer.try_recv().unwrap(), Ok(1));
 }
 
 #[test]

@@ -219,7 +219,7 @@ impl Bench {
         answer
     }
 
-    /// Sends a request that waits for a coordinator that is loading.
+    /// Sends a request that waits for a coordinator that is unavailable.
     pub(super) fn ask_patiently(&mut self) -> Answer {
         let (now, (reply, answer)) = (self.now(), oneshot::channel());
         self.host().request_when_ready(now, ID.partition, (), reply);
