@@ -63,6 +63,8 @@ pub use audit::AuditResult;
 /// How long a list waits for coordinators that are loading, as they are after a start. One without
 /// enough in-sync replicas may be loading for hours.
 const LOADING_PATIENCE: Duration = Duration::from_secs(2);
+/// A quarter of a call's timeout, up to this, is left for connecting and for the response.
+const RESPONSE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Each broker's response to a request, or why there is none.
 type Answers<R> = Vec<(BrokerId, Result<<R as Request>::Response, AdminError>)>;
@@ -562,8 +564,10 @@ impl Admin {
         self.call_deadline.unwrap_or_else(|| Instant::now() + self.timeout)
     }
 
+    /// How long a broker may wait. It ends before the call does, so that the broker can say what it has waited for.
     fn timeout_ms(&self) -> u32 {
-        u32::try_from(self.timeout.as_millis()).unwrap_or(u32::MAX)
+        let wait = self.timeout.saturating_sub((self.timeout / 4).min(RESPONSE_TIME_MAX));
+        u32::try_from(wait.as_millis()).unwrap_or(u32::MAX)
     }
 }
 

@@ -4,6 +4,7 @@
 //! consumers.
 
 mod ask;
+mod connect;
 
 use std::{
     sync::{
@@ -23,6 +24,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
+use self::connect::Connected;
 use crate::{
     config::Settings,
     erased::{AnyRequest, AnyResponse, Asking},
@@ -79,7 +81,17 @@ impl Retry {
 
     /// The failure to report after one more attempt.
     pub(crate) fn failure(self, earlier: Option<RequestError>, last: RequestError) -> RequestError {
-        earlier.filter(|it| self.reports_earlier(it, last.is_retriable())).unwrap_or(last)
+        // An attempt that has run out of time before it was sent says less than a broker's refusal.
+        let was_unsent = matches!(
+            last,
+            RequestError::Connect(ConnectError::TimedOut { .. })
+                | RequestError::TimedOut { sent: false, .. }
+        );
+        let says_more = |earlier: &RequestError| {
+            self.reports_earlier(earlier, last.is_retriable())
+                || was_unsent && earlier.code().is_some()
+        };
+        earlier.filter(says_more).unwrap_or(last)
     }
 }
 
@@ -351,7 +363,7 @@ impl Cluster {
     }
 
     /// Asks the first broker that accepts a connection. A read that any broker can serve does not wait
-    /// for one that hangs.
+    /// for the response of one that hangs.
     async fn send_to_one(
         &self,
         target: &Target,
@@ -362,43 +374,26 @@ impl Cluster {
         if retry == Retry::Read && self.is_any_broker(target) {
             return self.send_to_any(request, deadline).await;
         }
+        let began = Instant::now();
+        let Connected { address, connection, replaced } =
+            self.connect_to_first(target, deadline).await?;
         let broker_wait = match retry {
             Retry::Read => Duration::ZERO,
             Retry::Idempotent | Retry::UnlessDone => {
                 deadline.saturating_duration_since(Instant::now())
             }
         };
-        let mut last = ConnectError::NoBootstrap;
-        for address in self.candidates(target)? {
-            let began = Instant::now();
-            let mut replaced = Box::pin(self.replaced(target, &address));
-            let connected = tokio::select! {
-                biased;
-                connected = self.control.get(&address, deadline) => connected,
-                () = &mut replaced => {
-                    Err(ConnectError::TimedOut { address: address.clone(), after: began.elapsed() })
-                }
-            };
-            let connection = match connected {
-                Ok(connection) => connection,
-                Err(error) => {
-                    last = error;
-                    continue;
-                }
-            };
-            // Only the broker that has got a change can tell its outcome.
-            return tokio::select! {
-                biased;
-                answer = connection.ask_erased(request, broker_wait, deadline) => answer,
-                () = &mut replaced, if retry == Retry::Read => Err(RequestError::TimedOut {
-                    address: address.clone(),
-                    api: request.api().name(),
-                    after: began.elapsed(),
-                    sent: true,
-                }),
-            };
+        // Only the broker that has got a change can tell its outcome.
+        tokio::select! {
+            biased;
+            answer = connection.ask_erased(request, broker_wait, deadline) => answer,
+            () = replaced, if retry == Retry::Read => Err(RequestError::TimedOut {
+                address,
+                api: request.api().name(),
+                after: began.elapsed(),
+                sent: true,
+            }),
         }
-        Err(last.into())
     }
 
     /// Whether every broker is as good for `target` as any other. Brokers stand in for a controller that
@@ -414,12 +409,12 @@ impl Cluster {
 
     /// Returns when the broker at `address` has been fenced, or has stopped being the controller that
     /// `target` asks for. A hung broker cannot say so itself, and would use up the whole deadline.
-    fn replaced(&self, target: &Target, address: &Arc<str>) -> impl Future<Output = ()> {
+    fn replaced(&self, target: &Target, address: Arc<str>) -> impl Future<Output = ()> {
         let is_chosen = move || {
             let metadata = self.metadata();
             match metadata.controller.and_then(|id| metadata.broker(id)) {
-                Some(controller) if matches!(target, Target::Controller) => controller == address,
-                _ => metadata.addresses().any(|known| known == address),
+                Some(controller) if matches!(target, Target::Controller) => *controller == address,
+                _ => metadata.addresses().any(|known| *known == address),
             }
         };
         let was_chosen = is_chosen();
@@ -448,7 +443,9 @@ impl Cluster {
         let mut asking = FuturesUnordered::new();
         let mut last: Option<RequestError> = None;
         let outcome = loop {
-            if let Some(address) = candidates.next() {
+            if let Some(address) =
+                candidates.next().filter(|_| last.is_none() || Instant::now() < deadline)
+            {
                 asking.push(async move { self.send_to_address(&address, request, deadline).await });
             }
             let hedge = sleep(HEDGE_AFTER);
@@ -553,10 +550,15 @@ fn may_retry(target: &Target, error: &RequestError, retry: Retry) -> bool {
     error.is_retriable() && safe && !unknown && helps
 }
 
-/// Prefers a broker's refusal to a failed connection: it says more.
+/// Prefers a broker's refusal to a failed connection or to silence: it says more.
 fn more_specific(before: Option<RequestError>, error: RequestError) -> RequestError {
     match before {
         Some(before) if matches!(error, RequestError::Connect(_)) => before,
+        Some(before @ RequestError::Refused(_))
+            if matches!(error, RequestError::TimedOut { .. }) =>
+        {
+            before
+        }
         _ => error,
     }
 }

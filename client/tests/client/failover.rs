@@ -458,3 +458,27 @@ async fn a_deletion_of_records_keeps_its_outcomes_when_no_broker_answers_any_mor
     let outcomes = admin.delete_records(&partitions).await.unwrap();
     assert!(matches!(outcomes[..], [Err(_), Ok(0)]), "{outcomes:?}");
 }
+
+#[tokio::test]
+async fn a_broker_that_hangs_does_not_use_up_the_time_of_a_change() {
+    let working = FakeBroker::start().await.unwrap();
+    let hanging = [working.join().await.unwrap(), working.join().await.unwrap()];
+    // A change now goes to any broker, as it does while no controller is active.
+    working.use_dedicated_controller();
+    for broker in &hanging {
+        broker.pause(true);
+    }
+    // Each client begins with a random broker.
+    let creations = (0..16).map(async |_| {
+        let config = ClientConfig {
+            connect_timeout: SOON,
+            request_timeout: SOON,
+            ..ClientConfig::new(working.address())
+        };
+        let admin = Client::connect(config).await.unwrap().admin();
+        working.inject(Api::CreateTopic, Fault::Refuse(ErrorCode::TopicExists));
+        let error = admin.create_topic(NewTopic::new("t")).await.unwrap_err();
+        assert_eq!(error.code(), Some(ErrorCode::TopicExists), "{error}");
+    });
+    futures_util::future::join_all(creations).await;
+}
