@@ -362,3 +362,23 @@ fn both_programs_print_the_version() -> Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn the_nodes_can_be_numbered_from_zero() -> Result<()> {
+    let mut dev = Dev::start(&["--nodes", "3", "--kafka-setting", "node.id=0"])?;
+    let report = dev.response()?;
+    assert_eq!([0, 1, 2].map(|at| report["nodes"][at]["id"].as_u64()), [0, 1, 2].map(Some));
+    let cli = Cli::at(text(&report, "bootstrap_servers").to_owned());
+    cli.done(&["topic", "create", "orders", "-p", "3", "-r", "3"]);
+    let listed = cli.done(&["partition", "list", "orders", "-o", "json"]).json();
+    let led = (0..3).find(|at| listed["partitions"][at]["leader"] == 0);
+    let led = led.context("node 0 leads no partition")?.to_string();
+    let produce = ["produce", "orders", "--partition", &led, "--quiet"];
+    cli.pipe(&produce, b"before\n").exits(0);
+    assert_eq!(dev.ask(&format!("kill-leader orders {led}"))?["node"], 0);
+    cli.pipe(&produce, b"after\n").exits(0);
+    assert_eq!(dev.ask("start 0")?["node"], 0);
+    assert_eq!(cli.done(&["consume", "orders", "-e", "-g", "readers"]).text(), "before\nafter\n");
+    assert_eq!(dev.ask("kill 3")?["error"], "there is no node 3; the ids are 0 to 2");
+    Ok(())
+}

@@ -12,10 +12,13 @@ use tidemark_local::dev::{IgnoredSetting, NODE_FLAG, lifetime::cluster_dir};
 use tidemark_runtime::config::{NodeConfig, ShareDefaults, Written, settings::flag_name};
 
 /// The settings that `--dev` chooses itself.
-const CHOSEN: [&str; 5] = ["node_id", "data_dir", "security_dir", "controllers", "roles"];
+const CHOSEN: [&str; 4] = ["data_dir", "security_dir", "controllers", "roles"];
 /// The settings that several nodes cannot share.
 const ADDRESSES: [&str; 5] =
     ["listen", "http_listen", "advertised_address", "listeners", "advertised_listeners"];
+
+/// The highest id of the first node. The ids of a temporary cluster have 16 bits.
+const FIRST_ID_MAX: u32 = 65_000;
 
 /// The role of a process in a temporary cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,22 +81,25 @@ impl Dev {
 
     /// Why this process cannot run with `config`.
     pub(super) fn problems(&self, config: &NodeConfig, has_address_file: bool) -> Vec<String> {
-        let given =
-            |names: [&'static str; 5]| names.into_iter().filter(|it| !config.is_default(it));
+        let given = |names: &'static [&'static str]| {
+            names.iter().copied().filter(|it| !config.is_default(it))
+        };
         match self {
             Self::Supervisor(cluster) => {
                 let nodes = cluster.nodes;
-                let chosen = given(CHOSEN).map(|name| {
+                let chosen = given(&CHOSEN).map(|name| {
                     format!(
                         "--dev chooses `{name}` itself; remove that setting, or run without --dev"
                     )
                 });
                 let file = has_address_file.then_some("advertised_address_file");
-                let shared = given(ADDRESSES).chain(file).filter(|_| nodes > 1).map(|name| {
+                let shared = given(&ADDRESSES).chain(file).filter(|_| nodes > 1).map(|name| {
                     let flag = flag_name(name);
                     format!("{nodes} nodes cannot share one address; remove --{flag} or --nodes, and set fixed ports with --ports")
                 });
-                chosen.chain(shared).chain(cluster.port_problem(config)).collect()
+                let id = (config.node_id > FIRST_ID_MAX)
+                    .then(|| format!("with --dev, `node_id` can be at most {FIRST_ID_MAX}"));
+                chosen.chain(id).chain(shared).chain(cluster.port_problem(config)).collect()
             }
             // It would delete the directory.
             Self::Node if cluster_dir(&config.data_dir).is_none() => {

@@ -96,8 +96,11 @@ impl CommandLine {
         let mut config = written.into_config()?;
         config.is_temporary = is_temporary;
         config.share_defaults = share_defaults;
-        let problems = dev.as_ref().map(|dev| dev.problems(&config, address_file.is_some()));
-        if let Some(problems) = problems.filter(|problems| !problems.is_empty()) {
+        let problems = match &dev {
+            Some(dev) => dev.problems(&config, address_file.is_some()),
+            None => Vec::from_iter(node_zero_problem(&config)),
+        };
+        if !problems.is_empty() {
             return Err(ConfigError { problems }.into());
         }
         let recovery = Repair::RecoverQuorum { is_confirmed: matches.get_flag("yes") };
@@ -116,6 +119,14 @@ impl CommandLine {
             config,
         })
     }
+}
+
+/// Tests that were written for Kafka expect a broker 0. A lasting cluster with one could not be rolled back.
+fn node_zero_problem(config: &NodeConfig) -> Option<String> {
+    (config.node_id == 0 || config.controllers.contains_key(&0)).then(|| {
+        "only --dev can have a node 0; number the nodes from 1 in `node_id` and `controllers`"
+            .to_owned()
+    })
 }
 
 fn read_flags(written: &mut Written, matches: &ArgMatches) {

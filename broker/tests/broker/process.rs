@@ -218,10 +218,7 @@ fn a_check_of_the_configuration_starts_nothing() {
 
     let output = check_config(&data_dir, &["--node-id", "0"]);
     assert_eq!(output.status.code(), Some(2));
-    assert!(
-        said(&output)
-            .contains("`node_id` must be between 1 and 2147483647, not 0 (in flag --node-id)")
-    );
+    assert!(said(&output).contains("only --dev can have a node 0"));
 }
 
 #[test]

@@ -33,7 +33,8 @@ pub struct Options {
     pub nodes: u16,
     /// To enable TLS, the current time since the epoch, from which the CA is valid.
     pub secure_from: Option<Duration>,
-    /// Valid settings for all nodes. Only a single node may have addresses among them.
+    /// Valid settings for all nodes. Only a single node may have addresses among them, and `node_id` is
+    /// that of the first node.
     pub settings: Vec<(String, String)>,
     /// The client ports of the first nodes. The others, and those with 0, get a free one.
     pub ports: Vec<u16>,

@@ -71,13 +71,25 @@ impl NodeConfig {
         http_ports: &[u16],
         settings: &[(String, String)],
     ) -> Vec<Self> {
-        let numbered = || (1_u16..).zip(ports);
+        Self::cluster_from(1, dir, ports, http_ports, settings)
+    }
+
+    /// Like [`Self::cluster`], with the ids from `first_id` on.
+    pub(crate) fn cluster_from(
+        first_id: u16,
+        dir: &Path,
+        ports: &[u16],
+        http_ports: &[u16],
+        settings: &[(String, String)],
+    ) -> Vec<Self> {
+        let numbered = || (first_id..).zip(ports);
         let count = Self::controller_count(ports.len());
         let controllers: Vec<_> =
             numbered().take(count).map(|(id, port)| format!("{id}@127.0.0.1:{port}")).collect();
         let controllers = (ports.len() > 1).then(|| controllers.join(","));
-        let role =
-            |id: u16| (usize::from(id) > count).then(|| ("roles".to_owned(), "broker".to_owned()));
+        let role = |id: u16| {
+            (usize::from(id - first_id) >= count).then(|| ("roles".to_owned(), "broker".to_owned()))
+        };
         numbered()
             .zip(http_ports)
             .map(|((id, port), http_port)| Self {

@@ -103,8 +103,8 @@ fn bounded<K: Kind>(text: &str, bounds: Option<(&str, &str)>) -> Result<K::Value
 
 settings! {
     /// Unique ID of this node in the cluster. It is written to the data directory on first
-    /// start and cannot be changed.
-    node_id: Count = "1", "1" ..= "2147483647";
+    /// start and cannot be changed. With `--dev`, it is the ID of the first node, and only then can it be 0.
+    node_id: Count = "1", "0" ..= "2147483647";
     /// Address to listen on for clients, admin tools and other nodes.
     listen: Address = "127.0.0.1:9092";
     /// Address advertised to clients, if it differs from `listen` (containers, NAT). If unset,

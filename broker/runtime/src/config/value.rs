@@ -352,7 +352,7 @@ impl Kind for Controllers {
         for one in text.split(',').map(str::trim).filter(|one| !one.is_empty()) {
             let wanted = || format!("must list nodes as 1@host:port, not `{one}`");
             let (node, address) = one.split_once('@').ok_or_else(wanted)?;
-            let node = node.parse().ok().filter(|node| *node > 0).ok_or_else(wanted)?;
+            let node = node.parse().map_err(|_| wanted())?;
             let address = Address::parse(address).map_err(|_| wanted())?;
             if controllers.insert(node, address).is_some() {
                 return Err(format!("names node {node} twice"));
@@ -546,7 +546,7 @@ mod tests {
         assert_eq!(two.get(&3).map(String::as_str), Some("[::1]:9093"));
         assert_eq!(Controllers::render(&two), text);
         assert_eq!(Controllers::parse(""), Ok(BTreeMap::new()));
-        for text in ["a:9092", "0@a:9092", "1@a", "1@a:1,1@b:1", "x@a:1"] {
+        for text in ["a:9092", "-1@a:9092", "1@a", "1@a:1,1@b:1", "x@a:1"] {
             assert!(Controllers::parse(text).is_err(), "{text}");
         }
     }

@@ -18,7 +18,7 @@ use tidemark_runtime::config::{
     value::{Kind as _, Switch},
 };
 
-use super::{DevCluster, kafka_listeners};
+use super::{DevCluster, FIRST_ID_MAX, kafka_listeners};
 
 /// How a value of Kafka's becomes one of Tidemark's.
 #[derive(Clone, Copy)]
@@ -85,15 +85,10 @@ const REASONS: &[(&[&str], &str)] = &[
         "the data is in a temporary directory; see `data_dir` in the report",
     ),
     (
-        &[
-            "broker.id",
-            "node.id",
-            "process.roles",
-            "controller.quorum.voters",
-            "controller.quorum.bootstrap.",
-        ],
-        "the nodes have the ids from 1 on, and the first one, three or five are controllers",
+        &["process.roles", "controller.quorum.voters", "controller.quorum.bootstrap."],
+        "the first one, three or five nodes are controllers",
     ),
+    (&["broker.id", "node.id"], "it is not from 0 to 65000, so the nodes have the ids from 1 on"),
     (
         &[
             "controller.listener.names",
@@ -198,6 +193,12 @@ impl<'a> Translation<'a> {
         }
         match name {
             "listeners" => self.listeners(value),
+            "broker.id" | "node.id" if value.parse().is_ok_and(|id: u32| id <= FIRST_ID_MAX) => {
+                match self.stronger(name, ["node.id", "broker.id"].into_iter()) {
+                    Some(stronger) => Ok(overridden(stronger)),
+                    None => self.broker_setting(known("node_id"), value, Same),
+                }
+            }
             "port" => {
                 let port = value.parse().map_err(|_| format!("must be a port, not `{value}`"))?;
                 if self.given.contains_key("listeners") {

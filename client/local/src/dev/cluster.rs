@@ -97,13 +97,16 @@ impl Cluster {
         let security_dir = secrets.iter().map(|it| it.dir.display().to_string());
         settings.extend(security_dir.map(|dir| ("security_dir".to_owned(), dir)));
         let (listen, http_listen) = (settings.remove("listen"), settings.remove("http_listen"));
+        let first_id = settings.remove("node_id").map_or(Ok(1), |id| id.parse());
+        let first_id = first_id.context("`node_id` is too large for a temporary cluster")?;
         let advertised = settings.get("advertised_address").filter(|it| !it.is_empty()).cloned();
 
         let client_ports = ports.into_iter().chain(iter::repeat(0)).take(nodes.into());
         let client_ports = Ports::reserve_each(client_ports)?;
         let http_ports = Ports::reserve(0, nodes)?;
         let (data, http) = (&client_ports.numbers, &http_ports.numbers);
-        let mut configs = NodeConfig::cluster(dir.path(), data, http, &Vec::from_iter(settings));
+        let mut configs =
+            NodeConfig::cluster_from(first_id, dir.path(), data, http, &Vec::from_iter(settings));
         let first = &mut configs[0];
         for (address, given, free) in
             [(&mut first.address, listen, data[0]), (&mut first.http_address, http_listen, http[0])]
@@ -248,7 +251,8 @@ impl Cluster {
     fn position(&self, id: u16) -> Result<usize> {
         let found = self.nodes.iter().position(|node| node.config.id == id);
         found.with_context(|| {
-            format!("there is no node {id}; the ids are 1 to {}", self.nodes.len())
+            let (first, last) = (self.configs[0].id, self.configs[self.configs.len() - 1].id);
+            format!("there is no node {id}; the ids are {first} to {last}")
         })
     }
 
