@@ -1,8 +1,9 @@
 //! Nodes in network namespaces, whose links are cut for one pair and in one direction.
 
 use anyhow::{Context, Result};
+use tidemark_client::NewTopic;
 use tidemark_tests::{
-    cluster::{self, ClusterConfig, view},
+    cluster::{self, Cluster, ClusterConfig, view},
     network::{End, Kind},
     rigs::{ledger::begin, random_faults::survive_faults, single_node},
     workload::verdict::verify,
@@ -30,6 +31,31 @@ fn a_replica_that_was_cut_off_for_a_while_is_in_sync_again() -> Result<()> {
             cluster.await_in_sync("ledger").with_context(|| format!("{from:?} to {to:?}"))?;
         }
         verify(cluster, workload, "ledger").map(drop)
+    })
+}
+
+#[test]
+fn a_controller_that_the_brokers_cannot_reach_changes_no_leader() -> Result<()> {
+    let config = ClusterConfig::apart(3, 3).network(Kind::Namespaces);
+    cluster::with(config.flag("broker-session-timeout", "4s"), |cluster| {
+        cluster.create_topic(NewTopic::new("orders").partitions(1).replication_factor(3))?;
+        cluster.await_in_sync("orders")?;
+        let leader_epoch = |cluster: &Cluster| -> Result<_> {
+            let metadata = cluster.metadata()?;
+            Ok(view::partition(&metadata, "orders", 0).context("the partition")?.leader_epoch)
+        };
+        let before = leader_epoch(cluster)?;
+        let controller = cluster.await_controller(None)?;
+        for broker in 4..=6 {
+            cluster.network().cut(End::Node(broker), End::Node(controller))?;
+            cluster.network().cut(End::Node(controller), End::Node(broker))?;
+        }
+        cluster.await_controller(Some(controller))?;
+        // A new topic gets replicas on all brokers, which must follow the new controller for that.
+        cluster.create_topic(NewTopic::new("later").partitions(3).replication_factor(3))?;
+        cluster.await_in_sync("later")?;
+        assert_eq!(leader_epoch(cluster)?, before);
+        cluster.heal()
     })
 }
 

@@ -2,6 +2,9 @@
 //!
 //! Brokers that fail together must be fenced in one entry. If one were fenced first, the others could
 //! have committed records without it, and it would no longer be a candidate for elections.
+//!
+//! A controller that loses most brokers may be the one that is cut off, so it hands over to another
+//! voter. If the brokers have failed, they never report to that one, which therefore stays and fences them.
 
 use tidemark_protocol::{ErrorCode, Failure};
 
@@ -11,11 +14,22 @@ use crate::{
     decide::{broker_state, register_broker},
     feature_level::FeatureLevel,
     image::Broker,
-    quorum::Quorum,
+    quorum::{Quorum, VoterStatus},
     upgrade::UpgradeSchedule,
 };
 
 impl<Q: Quorum> ControllerMachine<Q> {
+    /// Whether this controller is to hand over before it fences more brokers. It says so only once
+    /// for each loss, so that a handover that fails delays the fencing only by an election timeout.
+    pub(super) fn take_due_handover(&mut self, now_ms: u64) -> bool {
+        let Some(active) = &mut self.active else { return false };
+        let has_lost_most = active.sessions.has_lost_most(&active.image, self.leader, now_ms);
+        let had_lost_most = std::mem::replace(&mut active.maintenance.has_lost_most, has_lost_most);
+        let can_take_over =
+            |voter: &VoterStatus| voter.is_alive && Some(voter.id.node) != self.leader;
+        has_lost_most && !had_lost_most && self.quorum.status().voters.iter().any(can_take_over)
+    }
+
     /// Fences the brokers whose session has ended.
     pub(super) fn fence_expired(&mut self, now_ms: u64) {
         let Some(active) = &mut self.active else { return };
@@ -76,11 +90,10 @@ fn failed(Active { image, sessions, .. }: &Active, now_ms: u64) -> Vec<Broker> {
 /// Refuses while a broker has neither reported to this controller nor failed. After a power failure
 /// of all nodes, that tells whether the brokers have failed together.
 fn require_all_known(Active { image, sessions, .. }: &Active, now_ms: u64) -> Result<(), Failure> {
-    let has_reported = |broker: &Broker| {
-        sessions.get(broker.id).is_some_and(|session| session.supported_level.is_some())
-    };
     let is_unknown = |broker: &&Broker| {
-        broker.is_readable() && !has_reported(broker) && !sessions.has_failed(broker, now_ms)
+        broker.is_readable()
+            && !sessions.has_reported(broker.id)
+            && !sessions.has_failed(broker, now_ms)
     };
     let Some(unknown) = image.brokers().find(is_unknown) else { return Ok(()) };
     let message =

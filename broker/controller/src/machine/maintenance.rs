@@ -14,7 +14,7 @@ use crate::{
     command::{Command, Reassign},
     image::Partition,
     plan,
-    quorum::Quorum,
+    quorum::{Quorum, QuorumEvent},
 };
 
 /// Most leaders that change in one batch.
@@ -39,6 +39,8 @@ pub(super) struct Maintenance {
     elected_ms: BTreeMap<TopicPartition, u64>,
     /// Metadata index at the last check of draining brokers.
     drain_checked_index: Option<u64>,
+    /// Whether this controller had lost most brokers at the last tick.
+    pub(super) has_lost_most: bool,
 }
 
 impl Maintenance {
@@ -49,12 +51,17 @@ impl Maintenance {
             last_fenced_ms: BTreeMap::new(),
             elected_ms: BTreeMap::new(),
             drain_checked_index: None,
+            has_lost_most: false,
         }
     }
 }
 
 impl<Q: Quorum> ControllerMachine<Q> {
     pub(super) fn run_maintenance(&mut self, now_ms: u64, effects: &mut Vec<ControllerEffect>) {
+        if self.take_due_handover(now_ms) {
+            tracing::warn!("this controller has lost contact with most brokers; stepping down");
+            return self.step_quorum(now_ms, QuorumEvent::TransferLeadership { to: None }, effects);
+        }
         self.fence_expired(now_ms);
         self.balance_leaders(now_ms, effects);
         self.drain();

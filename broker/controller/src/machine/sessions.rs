@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_protocol::{BrokerEpoch, BrokerId};
+use tidemark_protocol::{BrokerEpoch, BrokerId, NodeId};
 
 use super::event::ConnectionId;
 use crate::{
@@ -158,6 +158,22 @@ impl Sessions {
                 !unfenced().filter_map(timed_out_ms).any(|end_ms| soon.contains(&end_ms))
             }
         }
+    }
+
+    /// Whether the sessions of several brokers have expired, and these are most of the brokers that
+    /// have reported to this controller. Those that shut down, and the one on this node, do not count.
+    pub(super) fn has_lost_most(&self, image: &Image, me: Option<NodeId>, now_ms: u64) -> bool {
+        let counts = |broker: &&Broker| {
+            Some(broker.id) != me && !broker.in_controlled_shutdown && self.has_reported(broker.id)
+        };
+        let reported = || image.brokers().filter(counts);
+        let lost = reported().filter(|it| self.has_expired(it.id, it.epoch, now_ms)).count();
+        lost > 1 && 2 * lost > reported().count()
+    }
+
+    /// Whether a broker has registered with this controller, or has sent it a heartbeat.
+    pub(super) fn has_reported(&self, id: BrokerId) -> bool {
+        self.get(id).is_some_and(|session| session.supported_level.is_some())
     }
 
     /// Extends all sessions, because this controller could not receive heartbeats for `stall_ms`.

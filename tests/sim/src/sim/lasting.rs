@@ -90,7 +90,10 @@ impl World {
         for id in self.victims(fault) {
             self.core.note(Who::Node(id), "fault", [id.into(), 0], || name.to_owned());
             let cut = self.begin_lasting(fault, id, until_us);
-            if fault != Fault::Isolation && self.leading_controller().is_some_and(|it| it.0 == id) {
+            // A cut in both directions has two pairs for each of the other nodes.
+            let silences_most = fault == Fault::Isolation
+                || (fault == Fault::PartialCut && cut.len() >= self.shape.nodes.len());
+            if !silences_most && self.leading_controller().is_some_and(|it| it.0 == id) {
                 split_controller = cut;
             }
         }
@@ -107,9 +110,9 @@ impl World {
         let may_move = !matches!(fault, Fault::AllDisks | Fault::WrongClock);
         self.end_faults()?;
         if may_move {
-            // An active controller fences the nodes that it cannot reach before it hands over, and its
-            // successor then fences it. A partition with only these replicas loses each of the three as
-            // its leader, and then gets one back.
+            // An active controller fences a minority that it cannot reach, and brokers whose connections
+            // close, because both look like failures. If it hands over, its successor fences it. A partition
+            // with only these replicas loses each of the three as its leader, and then gets one back.
             let is_fenced =
                 |id: &NodeId| split_controller.iter().any(|it| it.0 == *id || it.1 == *id);
             service::check_stable(self, &epochs, |replicas| {

@@ -1,6 +1,7 @@
 //! Three controllers over the real quorum, on simulated disks and a network without delay. The
 //! leaderships of a failed node, whether it was the active controller or not, move within a second.
 
+mod cut_off;
 mod founding;
 mod levels;
 

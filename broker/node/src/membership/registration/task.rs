@@ -222,11 +222,28 @@ impl RegistrationTask {
                 Err(Failure::new(ErrorCode::Timeout, "the local controller is not responding"))
             });
         }
+        // The next controller starts a session at once, which a wait for a silent one would use up.
+        let mut leaders = node.control.leader_changes();
+        let replaced =
+            async { leaders.wait_for(|it| it.is_some_and(|it| it != leader)).await.is_ok() };
+        tokio::select! {
+            biased;
+            outcome = self.remote_heartbeat(leader, request, wait) => outcome,
+            true = replaced => Err(Failure::new(ErrorCode::NotController, "the active controller has changed")),
+        }
+    }
+
+    async fn remote_heartbeat(
+        &mut self,
+        leader: NodeId,
+        request: HeartbeatRequest,
+        wait: Duration,
+    ) -> Result<HeartbeatResponse, Failure> {
         let peer = match &self.link {
             Some((node, peer)) if *node == leader && !peer.is_closed() => peer.clone(),
             _ => {
                 self.link = None;
-                let (peer, _pushes) = node.connect_to(leader).await?;
+                let (peer, _pushes) = self.node.connect_to(leader).await?;
                 self.link = Some((leader, peer.clone()));
                 peer
             }
