@@ -35,6 +35,19 @@ fn a_replica_that_was_cut_off_for_a_while_is_in_sync_again() -> Result<()> {
 }
 
 #[test]
+fn a_leader_whose_link_drops_large_packets_is_replaced() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(3).network(Kind::Namespaces), |cluster| {
+        cluster.create_topic(NewTopic::new("orders").partitions(1).replication_factor(3))?;
+        cluster.await_in_sync("orders")?;
+        let leader = cluster.await_leader("orders", 0, None)?;
+        cluster.network().drop_large_packets(leader)?;
+        cluster.await_leader("orders", 0, Some(leader))?;
+        cluster.heal()?;
+        cluster.await_in_sync("orders")
+    })
+}
+
+#[test]
 fn a_controller_that_the_brokers_cannot_reach_changes_no_leader() -> Result<()> {
     let config = ClusterConfig::apart(3, 3).network(Kind::Namespaces);
     cluster::with(config.flag("broker-session-timeout", "4s"), |cluster| {

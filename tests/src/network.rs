@@ -9,7 +9,7 @@ pub mod namespaces;
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, bail};
 use tidemark_protocol::NodeId;
 
 use self::namespaces::Topology;
@@ -130,6 +130,14 @@ impl Network {
                 self.cut(End::Clients, End::Node(node))?;
                 self.cut(End::Node(node), End::Clients)
             }
+        }
+    }
+
+    /// Drops the full-size packets that `node` sends. A proxy sees no packets.
+    pub fn drop_large_packets(&mut self, node: NodeId) -> Result<()> {
+        match self {
+            Self::Namespaces(topology) => topology.drop_large_packets(node),
+            Self::Proxies(_) => bail!("only network namespaces can drop packets by their size"),
         }
     }
 

@@ -41,8 +41,9 @@ use crate::server::greeting::{Greeted, Opened, Protocol, begin};
 
 /// The number of connections that the kernel queues until the broker accepts them.
 const BACKLOG: u32 = 1024;
-/// What a node needs besides its `replication_connections`: for the quorum, metadata, health and requests.
-const CONTROL_CONNECTIONS: u64 = 4;
+/// What a node needs besides its `replication_connections`: one each for the quorum, metadata and requests, and
+/// two for health.
+const CONTROL_CONNECTIONS: u64 = 5;
 /// How long resolved node addresses are cached.
 const NODE_ADDRESSES_TTL: Duration = Duration::from_secs(5);
 /// After this idle time, the kernel starts to send keep-alive probes.

@@ -27,6 +27,8 @@ use super::End;
 /// The last octet of the clients' address.
 const CLIENTS: u8 = 254;
 const NODES_MAX: NodeId = 200;
+/// The default of Ethernet, which all interfaces have.
+const MTU: u32 = 1_500;
 /// A hardware address that no interface has.
 const NOWHERE: &str = "02:00:00:00:00:ff";
 
@@ -52,6 +54,8 @@ pub struct Topology {
     nodes: BTreeMap<NodeId, Holder>,
     cuts: BTreeSet<(End, End)>,
     isolated: BTreeSet<NodeId>,
+    /// The nodes whose large packets are dropped.
+    narrowed: BTreeSet<NodeId>,
     /// The namespace this thread came from.
     outside: File,
 }
@@ -66,8 +70,14 @@ impl Topology {
         hub.ip(&[&format!("addr add {clients} dev hub")])?;
         let inside = File::open(hub.namespace())?;
         move_into(&inside)?;
-        let (cuts, isolated) = (BTreeSet::new(), BTreeSet::new());
-        Ok(Self { hub, nodes: BTreeMap::new(), cuts, isolated, outside })
+        Ok(Self {
+            hub,
+            nodes: BTreeMap::new(),
+            cuts: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            narrowed: BTreeSet::new(),
+            outside,
+        })
     }
 
     /// Adds a node and returns its namespace.
@@ -107,10 +117,22 @@ impl Topology {
         self.hub.ip(&[&format!("link set {} down", port(node))])
     }
 
+    /// Drops the full-size packets that the node sends, as a switch with a lower MTU does.
+    pub fn drop_large_packets(&mut self, node: NodeId) -> Result<()> {
+        self.narrowed.insert(node);
+        // The kernel does not apply the MTU to a packet that it has yet to split into segments.
+        let (holder, device) = self.sender(End::Node(node))?;
+        holder.ip(&[&format!("link set {device} gso_max_segs 1")])?;
+        self.hub.ip(&[&format!("link set {} mtu {}", port(node), MTU - 50)])
+    }
+
     /// Restores all links.
     pub fn heal(&mut self) -> Result<()> {
         for node in std::mem::take(&mut self.isolated) {
             self.hub.ip(&[&format!("link set {} up", port(node))])?;
+        }
+        for node in std::mem::take(&mut self.narrowed) {
+            self.hub.ip(&[&format!("link set {} mtu {MTU}", port(node))])?;
         }
         for (from, to) in std::mem::take(&mut self.cuts) {
             let (holder, device) = self.sender(from)?;

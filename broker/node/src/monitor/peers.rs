@@ -33,6 +33,8 @@ struct Polled {
     report: Option<Report>,
     /// When the first request since the last response was sent.
     silent_since_ms: Option<u64>,
+    /// The same for the padded requests, as long as the node responds to the others.
+    drops_large_since_ms: Option<u64>,
     /// The round of the last request that has ended.
     round: u64,
 }
@@ -79,7 +81,17 @@ impl PeerTable {
         polled.round = round;
         if report.is_some() {
             (polled.report, polled.silent_since_ms) = (report, None);
+        } else {
+            polled.drops_large_since_ms = None;
         }
+    }
+
+    pub(crate) fn asked_padded(&mut self, node: NodeId, now_ms: u64) {
+        self.polled.entry(node).or_default().drops_large_since_ms.get_or_insert(now_ms);
+    }
+
+    pub(crate) fn answered_padded(&mut self, node: NodeId) {
+        self.polled.entry(node).or_default().drops_large_since_ms = None;
     }
 
     pub fn has_ended(&self, node: NodeId, round: u64) -> bool {
@@ -107,9 +119,12 @@ impl PeerTable {
         self.polled.keys().filter_map(move |id| Some((*id, self.report(*id, now_ms, age_ms)?)))
     }
 
-    /// The nodes that had not responded for `stall_timeout` at the last tick.
+    /// The nodes that had not responded for `stall_timeout` at the last tick, or only to small requests.
     pub(crate) fn unreachable(&self, timing: Timing) -> Vec<NodeId> {
-        let is_silent = |it: &Polled| it.silent_since_ms.is_some_and(|ms| self.lasts(ms, timing));
+        let is_silent = |polled: &Polled| {
+            let waits = [polled.silent_since_ms, polled.drops_large_since_ms];
+            waits.into_iter().flatten().any(|since_ms| self.lasts(since_ms, timing))
+        };
         self.polled.iter().filter(|(_, it)| is_silent(it)).map(|(id, _)| *id).collect()
     }
 
@@ -179,6 +194,22 @@ mod tests {
         assert!(cuts_at(20_000, u64::MAX).is_empty());
         assert!(cuts_at(20_000, 16_000).is_empty());
         assert_eq!(cuts_at(20_000, 15_000), [[2, 3]]);
+    }
+
+    #[test]
+    fn lost_large_packets_count_only_while_small_ones_arrive() {
+        let mut table = PeerTable::default();
+        for now_ms in (0..=5_000).step_by(1_000) {
+            table.asked_padded(2, now_ms);
+            table.answered(2, 0, Some(Report::default()));
+            // Node 3 has been down until now.
+            table.asked_padded(3, now_ms);
+            table.answered(3, 0, (now_ms == 5_000).then(Report::default));
+            table.tick(now_ms, TIMING);
+        }
+        assert_eq!(table.unreachable(TIMING), [2]);
+        table.answered_padded(2);
+        assert!(table.unreachable(TIMING).is_empty());
     }
 
     #[test]

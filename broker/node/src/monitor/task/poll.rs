@@ -1,7 +1,11 @@
 //! Asks the other nodes for their status. Each has its own connection, so a silent one delays no other.
+//!
+//! A link with a wrong MTU passes these small requests, and drops records. So a node also sends padded
+//! requests. They have a second connection, because a lost packet holds up all that follow it.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tidemark_cluster::peer::Peer;
 use tidemark_protocol::{Failure, NodeId, messages::NodeStatusRequest};
@@ -12,6 +16,9 @@ use crate::{
     Node,
     monitor::{clocks::agreed_time, peers::Report},
 };
+
+/// The payload of a padded request, which the receiver ignores. It fills a packet even with jumbo frames.
+static PADDING: [u8; 10 << 10] = [0; _];
 
 /// Runs until `shutdown`.
 pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
@@ -51,21 +58,56 @@ fn is_wanted(node: &Node, id: NodeId) -> bool {
 
 /// Returns `id` when that node is no longer wanted.
 async fn poll(node: &Node, id: NodeId) -> NodeId {
+    tokio::select! {
+        biased;
+        () = poll_status(node, id) => {}
+        () = poll_padded(node, id) => {}
+    }
+    node.monitor.evidence().peers.forget(id);
+    id
+}
+
+async fn poll_status(node: &Node, id: NodeId) {
     let Node { monitor, clock, .. } = node;
     let (mut rounds, mut link, mut last_round) = (monitor.round.subscribe(), None, 0);
     while is_wanted(node, id) {
-        let (round, mut request) = (*rounds.borrow_and_update(), NodeStatusRequest::default());
-        request.node = node.id;
+        let round = *rounds.borrow_and_update();
+        let mut request = status_request(node);
         request.checks_now = std::mem::replace(&mut last_round, round) != round;
-        request.unreachable = monitor.evidence().peers.unreachable(monitor.timing);
         monitor.evidence().peers.asked(id, clock.monotonic_ms());
-        let report = Box::pin(ask(node, id, &mut link, &request)).await;
+        let report = Box::pin(ask(node, id, &mut link, &request, Bytes::new())).await;
         record(node, id, round, report.ok());
         // The next request is due either way.
         drop(timeout(Duration::from_millis(monitor.timing.poll_ms()), rounds.changed()).await);
     }
-    monitor.evidence().peers.forget(id);
-    id
+}
+
+/// Sends a padded request once in `stall_timeout`, and repeats one that fails. It never returns.
+async fn poll_padded(node: &Node, id: NodeId) {
+    let Node { monitor, clock, .. } = node;
+    let mut link = None;
+    loop {
+        sleep(Duration::from_millis(monitor.timing.stall_ms)).await;
+        loop {
+            let request = status_request(node);
+            monitor.evidence().peers.asked_padded(id, clock.monotonic_ms());
+            if Box::pin(ask(node, id, &mut link, &request, Bytes::from_static(&PADDING)))
+                .await
+                .is_ok()
+            {
+                break;
+            }
+            sleep(Duration::from_millis(monitor.timing.poll_ms())).await;
+        }
+        monitor.evidence().peers.answered_padded(id);
+    }
+}
+
+fn status_request(node: &Node) -> NodeStatusRequest {
+    let mut request = NodeStatusRequest::default();
+    request.node = node.id;
+    request.unreachable = node.monitor.evidence().peers.unreachable(node.monitor.timing);
+    request
 }
 
 fn record(node: &Node, id: NodeId, round: u64, report: Option<Report>) {
@@ -87,14 +129,15 @@ async fn ask(
     id: NodeId,
     kept: &mut Option<Peer>,
     request: &NodeStatusRequest,
+    padding: Bytes,
 ) -> Result<Report, Failure> {
     let peer = match kept.take().filter(|it| !it.is_closed()) {
         Some(peer) => peer,
         None => node.connect_to(id).await?.0,
     };
     let asked_ms = node.clock.monotonic_ms();
-    let status =
-        peer.call(request, Duration::from_millis(node.monitor.timing.silence_ms())).await?;
+    let wait = Duration::from_millis(node.monitor.timing.silence_ms());
+    let status = peer.ask_with(request, padding, wait).await?;
     *kept = Some(peer);
     Ok(Report { status, asked_ms, received_ms: node.clock.monotonic_ms() })
 }
