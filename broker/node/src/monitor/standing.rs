@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 
 use tidemark_controller::{Image, Partition};
-use tidemark_protocol::BrokerId;
+use tidemark_protocol::{BrokerId, NodeId};
 
 use super::{
     Timing,
@@ -97,12 +97,36 @@ pub struct Lease {
     /// When the last heartbeat that got a response was sent.
     heard_ms: u64,
     is_unfenced: bool,
+    /// The active controller at that time.
+    controller: Option<NodeId>,
+    /// Since when the session has lasted without a gap.
+    since_ms: u64,
     denial: Option<Denial>,
 }
 
 impl Lease {
-    pub fn renew(&mut self, sent_ms: u64, is_fenced: bool) {
-        (self.heard_ms, self.is_unfenced) = (sent_ms, !is_fenced);
+    pub fn renew(
+        &mut self,
+        sent_ms: u64,
+        is_fenced: bool,
+        controller: Option<NodeId>,
+        timing: Timing,
+    ) {
+        if !self.is_unfenced || sent_ms.saturating_sub(self.heard_ms) > timing.session_ms {
+            self.since_ms = sent_ms;
+        }
+        self.heard_ms = sent_ms;
+        self.is_unfenced = !is_fenced;
+        self.controller = controller;
+    }
+
+    /// Whether the broker is known to have the metadata that was committed before its session began. The
+    /// controller unfences a broker that returns from a cut without waiting for that.
+    fn has_caught_up(&self, known: Knowledge<'_>) -> bool {
+        let Some(controller) = self.controller else { return false };
+        let session_age_ms = known.now_ms.saturating_sub(self.since_ms);
+        let report = known.peers.report(controller, known.now_ms, session_age_ms);
+        controller == known.me || report.is_some_and(|report| !known.is_ahead(report))
     }
 
     /// Whether the broker's session cannot have expired.
@@ -138,11 +162,49 @@ impl Lease {
         if known.peers.reports(known.now_ms, age_ms).any(|(_, it)| known.is_ahead(it)) {
             return None;
         }
-        if self.is_valid(known) {
+        if self.is_valid(known) && self.has_caught_up(known) {
             return Some(Standing::Connected);
         }
         let rivals = known.rivals(age_ms);
         let has_majority = 2 * rivals.len() < known.image.brokers().len();
         has_majority.then(|| known.isolated(rivals))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TIMING: Timing = Timing { stall_ms: 5_000, session_ms: 900 };
+    const CONTROLLER: NodeId = 1;
+    const APPLIED_INDEX: u64 = 11;
+
+    fn report(peers: &mut PeerTable, asked_ms: u64, metadata_index: u64) {
+        let mut report = Report { asked_ms, ..Report::default() };
+        report.status.metadata_index = metadata_index;
+        peers.answered(CONTROLLER, 0, Some(report));
+    }
+
+    fn may_delete(lease: &Lease, peers: &PeerTable, now_ms: u64) -> bool {
+        let image = &Image::default();
+        let known =
+            Knowledge { me: 3, now_ms, timing: TIMING, image, applied_index: APPLIED_INDEX, peers };
+        lease.for_deletions(known).is_some()
+    }
+
+    #[test]
+    fn a_broker_that_returns_from_a_cut_deletes_nothing_before_it_has_compared_its_metadata() {
+        let (mut lease, mut peers) = (Lease::default(), PeerTable::default());
+        lease.renew(1_000, false, Some(CONTROLLER), TIMING);
+        report(&mut peers, 1_100, APPLIED_INDEX);
+        lease.renew(1_200, false, Some(CONTROLLER), TIMING);
+        assert!(may_delete(&lease, &peers, 1_300));
+
+        lease.renew(20_000, false, Some(CONTROLLER), TIMING);
+        assert!(!may_delete(&lease, &peers, 20_100), "the retention may have been raised");
+        report(&mut peers, 20_200, APPLIED_INDEX + 1);
+        assert!(!may_delete(&lease, &peers, 20_300));
+        report(&mut peers, 20_400, APPLIED_INDEX);
+        assert!(may_delete(&lease, &peers, 20_500));
     }
 }

@@ -94,7 +94,13 @@ impl RegistrationTask {
                     let outcome = self.heartbeat(request, wait).await;
                     self.registration.answered(self.now_ms(), &outcome);
                     if let Ok(HeartbeatResponse { fenced, .. }) = outcome {
-                        self.node.monitor.evidence().lease.renew(now_ms, fenced);
+                        let Node { monitor, control, .. } = &*self.node;
+                        monitor.evidence().lease.renew(
+                            now_ms,
+                            fenced,
+                            control.leader(),
+                            monitor.timing,
+                        );
                         judge_standing(&self.node, &self.node.image());
                         self.heard(fenced);
                     }
