@@ -194,12 +194,15 @@ impl Call<'_> {
         if let VersionFilter::Using { key, subject } = &filter {
             self.schema(*key, subject).await?;
         }
+        let mut hidden_max_id = 0;
         loop {
             let mut page =
                 self.direct(RegistryCall::List { filter: filter.clone(), after }).await?;
             after = page.versions.last().map(|last| (last.subject.clone(), last.version));
             let is_visible = rights::visibility(self.broker);
-            page.versions.retain(|version| is_visible(&version.subject));
+            let hidden = page.versions.extract_if(.., |version| !is_visible(&version.subject));
+            hidden_max_id = hidden.map(|version| version.id).fold(hidden_max_id, u32::max);
+            page.hidden_max_id = hidden_max_id;
             if !page.versions.is_empty() || !page.has_more {
                 return Ok(page);
             }

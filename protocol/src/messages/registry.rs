@@ -160,6 +160,9 @@ pub struct RegistryResponse {
     /// Only for [`StoreCall::Catalog`].
     #[serde(default)]
     pub catalog: Option<CatalogPage>,
+    /// Only for [`RegistryCall::List`]: the highest id of the versions that ACLs have kept from this page, or 0.
+    #[serde(default)]
+    pub hidden_max_id: u32,
 }
 
 /// From a broker to the registry's coordinator.
@@ -209,6 +212,9 @@ pub struct CatalogPage {
     /// The versions come first, then the retired ids, and then the settings.
     pub entries: Vec<CatalogEntry>,
     pub has_more: bool,
+    /// The highest id of the versions that ACLs have kept from this page, or 0.
+    #[serde(default)]
+    pub hidden_max_id: u32,
 }
 
 /// `identity` is that of [`SchemaDigests`].

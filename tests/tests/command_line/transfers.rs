@@ -126,6 +126,50 @@ fn a_schema_conflict_fails_before_any_change() -> Result<()> {
     Ok(())
 }
 
+/// Enforces ACLs that cover the cluster, all groups, and only the topics `letters` and `again`.
+fn restrict_to_letters(cli: &Cli) {
+    for acl in ["all topic letters", "all topic again", "all group *", "all cluster"] {
+        cli.done(&["user", "grant", "ANONYMOUS", "--allow", acl]);
+    }
+    cli.done(&["cluster", "enforce-access", "--anyway", "--yes"]);
+}
+
+#[test]
+fn the_id_of_a_hidden_schema_never_comes_to_mean_another_one() -> Result<()> {
+    let [east, imported, copied, taken] = &[bench()?, bench()?, bench()?, bench()?];
+    create_orders(&east.cli);
+    restrict_to_letters(&east.cli);
+    let exported = east.cli.done(&["topic", "export", "letters", "-"]);
+    let file = exported.bytes();
+    imported.cli.pipe(&["topic", "import", "-"], file).exits(0);
+    east.cli.done(&[
+        "topic",
+        "copy",
+        "letters",
+        "letters",
+        "--to-brokers",
+        &copied.broker.address(),
+    ]);
+    for Bench { cli, .. } in [imported, copied] {
+        register(cli, "refunds-value", "Refund", &["refund_cents", "customer"], &[]);
+        let read = cli.run(&["consume", "letters", "-e", "--decode"]).describe();
+        assert!(!read.contains("refund_cents"), "{read}");
+    }
+    exported.says(&["schema id 1", "`describe`"]);
+    imported.cli.pipe(&["topic", "import", "-", "again"], file).exits(0);
+    east.cli.pipe(&["topic", "import", "-", "again"], file).exits(0);
+
+    // The destination hides its own schema with that id.
+    register(&taken.cli, "refunds-value", "Refund", &["refund_cents", "customer"], &[]);
+    restrict_to_letters(&taken.cli);
+    let bare = east.cli.done(&["topic", "export", "letters", "-", "--without-schemas"]);
+    for file in [file, bare.bytes()] {
+        let refused = taken.cli.pipe(&["topic", "import", "-"], file);
+        refused.exits(4).says(&["schema id 1", "--without-schemas"]);
+    }
+    Ok(())
+}
+
 #[test]
 fn every_setting_is_carried_but_those_of_replication_and_placement() -> Result<()> {
     let Bench { cli, .. } = &bench()?;

@@ -28,6 +28,7 @@ const TESTS: &[(Kind, &str)] = &[
     (Kind::GroupUncopyable, "a_group_whose_offsets_are_denied"),
     (Kind::RightMissing, "a_share_group_whose_settings_are_denied"),
     (Kind::SchemaConflict, "a_schema_id_that_is_taken"),
+    (Kind::AmbiguousSchemaId, "a_hidden_schema_whose_id_is_taken"),
     (Kind::Unverified, "an_unverified_partition"),
     (Kind::RestrictedWrites, "writes_that_were_restricted"),
     (Kind::DeniedWrites, "the_fence_of_the_first_promotion"),

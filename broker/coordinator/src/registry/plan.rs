@@ -1,7 +1,7 @@
 //! Decides how a mirror makes this registry follow that of its source. See
 //! `docs/design/mirroring.md`.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, collections::BTreeSet};
 
 use tidemark_protocol::{
     messages::{Compatibility, SchemaChange, SchemaId, SchemaImport, SchemaVersion},
@@ -46,6 +46,8 @@ pub struct Plan {
     pub own_settings: Vec<String>,
     /// The lowest id that is taken here, and that the source is about to assign or had for another schema.
     pub threatened_id: Option<u32>,
+    /// The ids that are taken here, and that may belong to schemas which the source hides from its user.
+    pub uncompared_ids: BTreeSet<u32>,
 }
 
 impl Catalog {
@@ -102,7 +104,22 @@ impl Catalog {
             !self.retired.contains(id) && (is_next && is_shared || was_other)
         };
         plan.threatened_id = self.identities.keys().find(is_threatened).map(|it| it.id);
+        plan.uncompared_ids = self.uncompared_ids(source, origin);
         plan
+    }
+
+    /// A schema that was copied before the source hid it still means the same.
+    fn uncompared_ids(&self, source: &Self, origin: u64) -> BTreeSet<u32> {
+        let copies = self.versions.iter().filter(|(_, it)| it.origin == Some(origin));
+        let copied: BTreeSet<_> =
+            copies.map(|(key, it)| SchemaId::new(context_of(&key.0), it.id)).collect();
+        let may_be_hidden = |id: &&SchemaId| {
+            id.id <= source.hidden_max_id
+                && source.max_ids.get(&id.context).is_some_and(|max_id| id.id <= *max_id)
+                && !source.identities.contains_key(*id)
+                && !copied.contains(*id)
+        };
+        self.identities.keys().filter(may_be_hidden).map(|it| it.id).collect()
     }
 
     fn plan_settings(&self, source: &Self, reach: impl Fn(&str) -> Reach, plan: &mut Plan) {

@@ -69,6 +69,8 @@ kinds! {
     RightMissing: Warning, Warning, Blocker;
     /// A schema cannot be copied with its id and version.
     SchemaConflict: Warning, Blocker, Blocker;
+    /// Copied records, such as dead letters, may name a schema id that means another schema here.
+    AmbiguousSchemaId: Warning, Warning, Blocker;
     /// A partition could not be compared with the source after an interruption.
     Unverified: Warning, Warning, Blocker;
     /// A share group of Kafka may run finished jobs again.

@@ -1,7 +1,8 @@
 //! Decides what the differences between two registries mean.
 //!
-//! Invariant: a schema that would decode the records of a command's topics wrongly is a `SchemaConflict`. One
-//! that concerns only other topics is a warning.
+//! Invariant: a schema that would decode the records of a command's topics wrongly is a `SchemaConflict`. Any
+//! topic can hold records of another one, so an id that means, or may mean, another schema here always blocks a
+//! planned promotion.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,16 +30,25 @@ pub(super) fn describe(
     let mut findings = Vec::new();
     let (serious, other): (Vec<_>, Vec<_>) =
         plan.id_conflicts.iter().partition(|conflict| matters(&conflict.subject));
-    for (versions, kind) in [(serious, Kind::SchemaConflict), (other, Kind::Caveat)] {
+    for (versions, kind) in [(serious, Kind::SchemaConflict), (other, Kind::AmbiguousSchemaId)] {
         let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));
         findings.extend((!versions.is_empty()).then(|| {
             kind.of_mirror(format!(
                 "these schema ids of the source belong to other schemas here, so records would be decoded \
-                 wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME`",
+                 wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME` \
+                 unless a topic holds the records of another one, such as dead letters",
                 some_of(versions.iter().map(with_id))
             ))
         }));
     }
+    findings.extend((!plan.uncompared_ids.is_empty()).then(|| {
+        Kind::AmbiguousSchemaId.of_mirror(format!(
+            "these schema ids are taken here, and may belong to schemas that the source hides from its \
+             user, so records could be decoded wrongly: {}; grant that user `describe` on the topics that \
+             have schemas, such as the original topic of dead letters, or use an empty registry",
+            some_of(&plan.uncompared_ids)
+        ))
+    }));
     let is_serious = |version: &&SchemaVersion| {
         matters(&version.subject) && reach(&version.subject) != Reach::Additions
     };
@@ -90,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_conflict_blocks_only_the_topics_that_use_its_subject() {
+    fn a_conflict_is_certain_only_for_the_topics_that_use_its_subject() {
         let kinds = |plan: &Plan, matters, reach| {
             let findings = describe(plan, Refusals::new(), |_| matters, |_| reach);
             findings.iter().map(|it| it.kind).collect::<Vec<_>>()
@@ -100,7 +110,7 @@ mod tests {
             ..Plan::default()
         };
         assert_eq!(kinds(&ids, true, Reach::Additions), [Kind::SchemaConflict]);
-        assert_eq!(kinds(&ids, false, Reach::Everything), [Kind::Caveat]);
+        assert_eq!(kinds(&ids, false, Reach::Everything), [Kind::AmbiguousSchemaId]);
         let versions = Plan { version_conflicts: ids.id_conflicts, ..Plan::default() };
         assert_eq!(kinds(&versions, true, Reach::Everything), [Kind::SchemaConflict]);
         assert_eq!(kinds(&versions, true, Reach::Additions), [Kind::Caveat]);

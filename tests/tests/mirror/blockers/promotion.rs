@@ -159,6 +159,36 @@ fn a_schema_id_that_is_taken() -> Result<()> {
 }
 
 #[test]
+fn a_hidden_schema_whose_id_is_taken() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        for (cli, subject, schema) in
+            [(&old, "prices-value", r#""long""#), (&new, "people-value", r#""string""#)]
+        {
+            let register = ["schema", "register", subject, "-", "--type", "avro"];
+            cli.pipe(&register, schema.as_bytes()).exits(0);
+        }
+        enforce(&old);
+        change_acl(&old, "grant", "all topic orders");
+        for operation in ["read", "write", "alter-configs", "describe-configs"] {
+            change_acl(&old, "revoke", &format!("{operation} topic *"));
+        }
+        let started = done(&new, "mirror start east --topics orders --allow-open").describe();
+        assert!(
+            started.contains("hides from its user") && !started.contains("prices"),
+            "{started}"
+        );
+        assert_promotion_blocked(&new, "east", &["hides from its user", "`describe`"]);
+        change_acl(&old, "grant", "describe topic prices");
+        assert_promotion_blocked(&new, "east", &["prices-value", "schema import URL --context"]);
+        done(&new, &format!("schema import http://{} --context east", east.bootstrap()[0]));
+        done(&new, "mirror promote east");
+        assert_serves(&new, &records(0..10), &[]);
+        Ok(())
+    })
+}
+
+#[test]
 fn an_unverified_partition() -> Result<()> {
     with_pair(1, |east, west| {
         let (old, new) = (east.cli(), west.cli());

@@ -124,7 +124,6 @@ impl Report for FailBack {
     const SCHEMA: &'static str = "tidemark/mirror.failback/1";
 
     fn page(&self, page: &mut Page) {
-        self.replaced.iter().for_each(|it| page.line(&it.to_string(), Tone::Plain));
         if let Some(promotion) = &self.promotion {
             return promotion.page(page);
         }

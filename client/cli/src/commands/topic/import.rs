@@ -123,11 +123,14 @@ async fn import_schemas(
     topic: &str,
 ) -> Result<AssignedIds, CliError> {
     let admin = client.admin();
+    let renaming = Renaming { from: &title.topic, to: topic };
+    let is_own = title.is_from(&client.cluster_id());
     match &title.schemas {
-        Some(carried) => {
-            schemas::register(&admin, carried, Renaming { from: &title.topic, to: topic }).await?;
+        Some(carried) if is_own => {
+            schemas::register(&admin, &carried.without_unreadable(), renaming).await?;
         }
-        None if title.is_from(&client.cluster_id()) => {}
+        Some(carried) => schemas::register(&admin, carried, renaming).await?,
+        None if is_own => {}
         None => return AssignedIds::of(&admin).await,
     }
     Ok(AssignedIds::default())

@@ -1,7 +1,8 @@
 //! Carries the schemas of a topic to another registry, with their ids.
 //!
 //! Invariant: no record is written to a cluster in which its schema id means another schema. Records keep
-//! their bytes, so an id that is taken there is a conflict.
+//! their bytes, so an id that is taken there is a conflict. An id whose schema cannot be read is reserved
+//! there instead of being refused, because binary data can look like one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,6 +36,21 @@ pub(in crate::commands::topic) struct Schemas {
     unreadable_ids: BTreeSet<u32>,
 }
 
+impl Schemas {
+    /// For an import into the cluster of the export, where every id still means the same.
+    pub(in crate::commands::topic) fn without_unreadable(&self) -> Self {
+        Self { versions: self.versions.clone(), unreadable_ids: BTreeSet::new() }
+    }
+}
+
+/// What the user may see of a registry.
+#[derive(Default)]
+struct Listing {
+    versions: BTreeMap<VersionKey, SchemaVersion>,
+    /// The highest id of the other versions, or 0.
+    hidden_max_id: u32,
+}
+
 /// Reads the versions of `TOPIC-key` and `TOPIC-value`, those of other subjects that the records in `ranges`
 /// name, and all that these refer to.
 pub(in crate::commands::topic) async fn read(
@@ -43,7 +59,7 @@ pub(in crate::commands::topic) async fn read(
     ranges: Vec<(Offset, Offset)>,
 ) -> Result<Schemas, CliError> {
     let admin = client.admin();
-    let listed = list(&admin).await?;
+    let listed = list(&admin).await?.versions;
     let listed_ids: BTreeSet<_> = listed.values().map(|it| it.id).collect();
     let own = listed.values().filter(|it| topic_of(&it.subject) == Some(topic));
     let mut used: Vec<_> = own.cloned().collect();
@@ -73,6 +89,13 @@ pub(in crate::commands::topic) async fn read(
         }
     }
     let versions = with_references(&admin, used, &listed).await?;
+    if let Some(id) = unreadable_ids.first() {
+        output::note(format_args!(
+            "warning: records seem to name schema id {id}, which is hidden or deleted, so its schema is \
+             left out; unless they are plain binary data, grant this user `describe` on their original \
+             topic and start again"
+        ));
+    }
     Ok(Schemas { versions, unreadable_ids })
 }
 
@@ -104,15 +127,23 @@ fn unlisted((subject, version): &VersionKey) -> CliError {
     .with_hint("use a login that may describe that subject, or pass --without-schemas")
 }
 
-/// All versions that the user may see.
-async fn list(admin: &Admin) -> Result<BTreeMap<VersionKey, SchemaVersion>, CliError> {
-    let all = VersionFilter::Prefix { prefix: String::new(), latest_only: false };
-    let versions = admin.schema_versions(all).await.map_err(|error| {
-        CliError::from(error)
-            .context("cannot read the schemas")
-            .with_hint("--without-schemas transfers the records alone")
-    })?;
-    Ok(versions.into_iter().map(|it| ((it.subject.clone(), it.version), it)).collect())
+async fn list(admin: &Admin) -> Result<Listing, CliError> {
+    let mut listing = Listing::default();
+    loop {
+        let filter = VersionFilter::Prefix { prefix: String::new(), latest_only: false };
+        let after = listing.versions.keys().next_back().cloned();
+        let page = admin.registry(RegistryCall::List { filter, after }).await.map_err(|error| {
+            CliError::from(error)
+                .context("cannot read the schemas")
+                .with_hint("--without-schemas transfers the records alone")
+        })?;
+        let keyed = page.versions.into_iter().map(|it| ((it.subject.clone(), it.version), it));
+        listing.versions.extend(keyed);
+        listing.hidden_max_id = page.hidden_max_id.max(listing.hidden_max_id);
+        if !page.has_more {
+            return Ok(listing);
+        }
+    }
 }
 
 async fn versions_using(admin: &Admin, key: SchemaKey) -> Result<Vec<SchemaVersion>, CliError> {
@@ -172,15 +203,13 @@ pub(in crate::commands::topic) async fn register(
         return Ok(());
     }
     let mut wanted = renamed(versions, renaming);
-    let here = list(admin).await?;
-    if let Some(SchemaVersion { id, .. }) = here.values().find(|it| unreadable_ids.contains(&it.id))
-    {
-        return Err(conflict(format!(
-            "nothing was changed: records name schema id {id}, which could not be read at the \
-             source, and may mean another schema in the destination cluster"
-        )));
-    }
+    let listing = list(admin).await?;
+    require_free(unreadable_ids, &AssignedIds::from(&listing))?;
+    let here = listing.versions;
     require_no_conflict(admin, &wanted, &here).await?;
+    if let Some(id) = unreadable_ids.last() {
+        reserve(admin, *id).await?;
+    }
     wanted.retain(|entry| !here.contains_key(&entry.key()));
     let has_schema = |Entry { version, .. }: &Entry| {
         let context = context_of(&version.subject);
@@ -211,6 +240,39 @@ pub(in crate::commands::topic) async fn register(
             }
         }
     }
+    Ok(())
+}
+
+fn require_free(unreadable_ids: &BTreeSet<u32>, assigned: &AssignedIds) -> Result<(), CliError> {
+    let Some(id) = unreadable_ids.iter().find(|id| assigned.may_have(**id)) else { return Ok(()) };
+    let message = format!(
+        "nothing was changed: records name schema id {id}, which could not be read at the source, and \
+         may mean another schema in the destination cluster"
+    );
+    Err(CliError::new(Exit::Conflict, message).with_hint(
+        "read the source with a login that has `describe` on the records' original topic; or pass \
+         --without-schemas if they are plain binary data, or their consumers use another registry",
+    ))
+}
+
+/// Keeps later registrations from taking the ids up to `max_id`.
+async fn reserve(admin: &Admin, max_id: u32) -> Result<(), CliError> {
+    let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
+    // A reservation needs more rights than this comparison.
+    if contexts.iter().all(|(context, reserved)| !context.is_empty() || *reserved < max_id) {
+        let call = RegistryCall::ReserveIds { context: String::new(), max_id };
+        admin.registry(call).await.map_err(|error| {
+            let failed = format!("cannot reserve schema id {max_id}, which records seem to name");
+            CliError::from(error).context(failed).with_hint(
+                "use a login that may alter the cluster; or pass --without-schemas if the records are \
+                 plain binary data",
+            )
+        })?;
+    }
+    output::note(format_args!(
+        "warning: the schemas of some ids in the records could not be read at the source; new schemas \
+         get ids above {max_id}, so `tidemark schema import` can still add the missing ones"
+    ));
     Ok(())
 }
 
@@ -260,18 +322,31 @@ fn conflict(message: String) -> CliError {
 
 /// Guards the import of a file that has no schemas to compare: its records may name no id of this cluster.
 #[derive(Debug, Default)]
-pub(in crate::commands::topic) struct AssignedIds(BTreeSet<u32>);
+pub(in crate::commands::topic) struct AssignedIds {
+    visible: BTreeSet<u32>,
+    hidden_max_id: u32,
+}
+
+impl From<&Listing> for AssignedIds {
+    fn from(Listing { versions, hidden_max_id }: &Listing) -> Self {
+        Self { visible: versions.values().map(|it| it.id).collect(), hidden_max_id: *hidden_max_id }
+    }
+}
 
 impl AssignedIds {
     pub(in crate::commands::topic) async fn of(admin: &Admin) -> Result<Self, CliError> {
-        Ok(Self(list(admin).await?.into_values().map(|it| it.id).collect()))
+        Ok(Self::from(&list(admin).await?))
+    }
+
+    fn may_have(&self, id: u32) -> bool {
+        self.visible.contains(&id) || (1..=self.hidden_max_id).contains(&id)
     }
 
     pub(in crate::commands::topic) fn check(&self, portion: &Portion) -> Result<(), CliError> {
-        if self.0.is_empty() {
+        if self.visible.is_empty() && self.hidden_max_id == 0 {
             return Ok(());
         }
-        let is_assigned = |key: &SchemaKey| matches!(key, SchemaKey::Id(id) if self.0.contains(id));
+        let is_assigned = |key: &SchemaKey| matches!(key, SchemaKey::Id(id) if self.may_have(*id));
         let Some(SchemaKey::Id(id)) = named_by(portion)?.into_iter().find(is_assigned) else {
             return Ok(());
         };
