@@ -68,6 +68,15 @@ async fn write_transactions(cluster: &Cluster) -> Result<()> {
 
 #[test]
 fn compacted_transactions_are_repaired_without_their_aborted_records() -> Result<()> {
+    repair_compacted_transactions("compact")
+}
+
+#[test]
+fn a_repair_brings_back_no_aborted_record_after_compaction_was_turned_off() -> Result<()> {
+    repair_compacted_transactions("delete")
+}
+
+fn repair_compacted_transactions(later_policy: &str) -> Result<()> {
     let store = Store::new()?;
     cluster::with(store.copying_on_demand().flag("retention-interval", "100ms"), |cluster| {
         let cli = cluster.cli();
@@ -87,6 +96,7 @@ fn compacted_transactions_are_repaired_without_their_aborted_records() -> Result
             write("tick=tock");
             Ok(keys(" --read-uncommitted").starts_with("first,last,large,"))
         })?;
+        done(&cli, &format!("topic alter orders -s cleanup_policy={later_policy} --yes"));
 
         cluster.terminate(1)?;
         let segment = files(&cluster.files(1)?.join("topics/orders/0"), Some("log"))?.remove(0);
@@ -100,7 +110,9 @@ fn compacted_transactions_are_repaired_without_their_aborted_records() -> Result
         let repaired = || cluster.broker(1)?.metric("tidemark_segments_repaired_total");
         eventually("the repair", || Ok(repaired()? >= Some(1.0)))?;
         for flags in ["", " --read-uncommitted"] {
-            eventually("the records", || Ok(keys(flags).starts_with("first,last,large,")))?;
+            eventually("the records", || Ok(keys(flags).contains("large,")))?;
+            let found = keys(flags);
+            assert!(found.starts_with("first,last,large,"), "{found}");
         }
         done(&cli, "cluster health --wait 1m");
         Ok(())
