@@ -89,6 +89,7 @@ impl Admin {
             let response = self.ask_leader(request.partition, &request).await?;
             all.changed.extend(response.changed);
             all.absent.extend(response.absent);
+            all.aborted.extend(response.aborted);
             all.log_start_offset = response.log_start_offset;
         }
         Ok(all)

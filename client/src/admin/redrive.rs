@@ -65,6 +65,8 @@ pub struct Redriven {
     /// The missing records that [`Redrive::republish`] would recover once the group reads their
     /// topics.
     pub of_other_topics: u64,
+    /// Their records belong to aborted transactions, so they are neither requeued nor republished.
+    pub aborted: u64,
     /// They were given up, because of [`Redrive::forget_missing`].
     pub forgotten: u64,
 }
@@ -184,6 +186,8 @@ impl Admin {
             for offset in offsets {
                 if response.changed.binary_search(&offset).is_ok() {
                     counts.requeued += 1;
+                } else if response.aborted.binary_search(&offset).is_ok() {
+                    counts.aborted += 1;
                 } else if is_deleted(&response, offset) {
                     counts.missing += 1;
                     continue;

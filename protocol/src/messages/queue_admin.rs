@@ -320,6 +320,9 @@ pub struct ChangeQueueRecordsResponse {
     /// after compaction. In ascending order.
     #[serde(default)]
     pub absent: Vec<Offset>,
+    /// Those of `absent` whose records exist, but belong to aborted transactions.
+    #[serde(default)]
+    pub aborted: Vec<Offset>,
 }
 
 /// Tells a share group's coordinator that its dead letters below an offset were redriven.

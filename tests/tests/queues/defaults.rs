@@ -104,6 +104,36 @@ fn only_committed_records_are_delivered_unless_the_group_says_otherwise() -> Res
     })
 }
 
+/// Release 0.5.0 delivered aborted jobs by default, so an upgraded cluster can have such letters.
+#[test]
+fn the_dead_letter_of_an_aborted_job_is_never_republished() -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |cluster| {
+        let cli = cluster.cli();
+        cli.done(&words("topic create jobs -p 1"));
+        tokio::runtime::Runtime::new()?.block_on(async {
+            let client = Client::connect(cluster.client_config()).await?;
+            let mut producer = client.transactional_producer(TransactionalConfig::new("a")).await?;
+            producer.begin()?;
+            producer.send(ProducerRecord::to("jobs").value("aborted")).await?.await?;
+            anyhow::Ok(producer.abort().await?)
+        })?;
+        cli.done(&words("group alter bank --dead-letters dead"));
+        cli.done(&words("group alter bank --set share.isolation.level=read_uncommitted"));
+        cli.run(&["consume", "jobs", "--queue", "bank", "-e", "--exec", "exit 65"]);
+        assert_eq!(cli.done(&words("consume dead -n 1")).text(), "aborted\n");
+
+        cli.done(&words("group alter bank --set share.isolation.level=read_committed"));
+        eventually("the new isolation", || {
+            let preview = cli.run(&words("group redrive bank --dry-run -o json")).json();
+            Ok(preview["changed"] == 0)
+        })?;
+        let redriven = cli.done(&words("group redrive bank --republish --yes -o json")).json();
+        assert!(redriven["aborted"] == 1 && redriven["republished"] == 0, "{redriven}");
+        assert_eq!(cli.done(&words("consume jobs -e")).text(), "");
+        Ok(())
+    })
+}
+
 #[test]
 fn a_closed_pipe_and_a_gap_are_named() -> Result<()> {
     cluster::with(ClusterConfig::nodes(1), |cluster| {

@@ -8,7 +8,7 @@ use tidemark_protocol::{
     ErrorCode, Failure, Offset, TopicPartition,
     batch::Record,
     messages::{
-        ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, ListQueueRecordsRequest,
+        ChangeQueueRecordsRequest, ChangeQueueRecordsResponse, Isolation, ListQueueRecordsRequest,
         ListQueueRecordsResponse, Operation, RecordChange, UnfinishedRecord,
     },
 };
@@ -79,6 +79,7 @@ async fn change(
     let is_requeue = change == RecordChange::Requeue;
     if is_requeue {
         response.absent = Box::pin(absent(&queue, &offsets)).await?;
+        response.aborted = Box::pin(aborted(&queue, &response.absent)).await?;
         offsets.retain(|offset| response.absent.binary_search(offset).is_err());
     }
     let ends_delays = ends_delays && is_requeue;
@@ -105,6 +106,15 @@ async fn change(
     }
     response.changed = offsets;
     Ok(response)
+}
+
+/// Those of the `absent` offsets that have a record for a reader of uncommitted records.
+async fn aborted(queue: &Queue, absent: &[Offset]) -> Result<Vec<Offset>, Failure> {
+    let end = queue.view.high_watermark();
+    let mut aborted = absent[..absent.partition_point(|offset| *offset < end)].to_vec();
+    let deleted = log::absent(queue, &aborted, Isolation::ReadUncommitted).await?;
+    aborted.retain(|offset| deleted.binary_search(offset).is_err());
+    Ok(aborted)
 }
 
 /// Those of the ascending offsets that would deliver nothing if they were requeued, although they are not

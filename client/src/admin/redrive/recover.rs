@@ -39,6 +39,12 @@ pub(super) struct Recovered {
     pub(super) done: BTreeSet<Place>,
 }
 
+/// The records of a partition that cannot be requeued.
+struct Absent<'l> {
+    deleted: Vec<&'l Letter>,
+    aborted: Vec<Offset>,
+}
+
 pub(super) fn place(letter: &DeadLetter) -> Place {
     (letter.partition, letter.offset)
 }
@@ -137,11 +143,12 @@ impl<'a> Sources<'a> {
                 self.republish(&letters, what, recovered).await?;
                 continue;
             };
-            let deleted = self.requeue(id, letters, what, recovered).await?;
+            let Absent { deleted, aborted } = self.requeue(id, letters, what, recovered).await?;
             self.republish(&deleted, what, recovered).await?;
             // A record that compaction has removed may still be parked, and would block its own copy.
             let replaced = deleted.iter().filter(|(it, _)| recovered.done.contains(&place(it)));
-            let offsets: Vec<_> = replaced.map(|(letter, _)| letter.offset).collect();
+            let offsets: Vec<_> =
+                replaced.map(|(letter, _)| letter.offset).chain(aborted).collect();
             if !what.dry_run && !offsets.is_empty() && self.reads(id) {
                 let group = self.group.to_owned();
                 let skip = ChangeQueueRecordsRequest::new(group, id, RecordChange::Skip, offsets);
@@ -155,14 +162,13 @@ impl<'a> Sources<'a> {
         self.described.partitions.iter().any(|it| it.partition == id)
     }
 
-    /// Returns the letters whose records are deleted.
     async fn requeue<'l>(
         &self,
         id: TopicPartition,
         mut letters: Vec<&'l Letter>,
         what: &Redrive,
         recovered: &mut Recovered,
-    ) -> Result<Vec<&'l Letter>, AdminError> {
+    ) -> Result<Absent<'l>, AdminError> {
         let (group, offsets) = (self.group.to_owned(), letters.iter().map(|it| it.0.offset));
         let mut request =
             ChangeQueueRecordsRequest::new(group, id, RecordChange::Requeue, offsets.collect());
@@ -171,13 +177,15 @@ impl<'a> Sources<'a> {
             Err(error)
                 if error.code() == Some(ErrorCode::UnknownTopicOrPartition) && !self.reads(id) =>
             {
-                return Ok(letters);
+                return Ok(Absent { deleted: letters, aborted: Vec::new() });
             }
             response => response?,
         };
         letters.retain(|(letter, _)| {
             if response.changed.binary_search(&letter.offset).is_ok() {
                 recovered.counts.requeued += 1;
+            } else if response.aborted.binary_search(&letter.offset).is_ok() {
+                recovered.counts.aborted += 1;
             } else if super::is_deleted(&response, letter.offset) {
                 return true;
             } else {
@@ -186,7 +194,7 @@ impl<'a> Sources<'a> {
             recovered.done.insert(place(letter));
             false
         });
-        Ok(letters)
+        Ok(Absent { deleted: letters, aborted: response.aborted })
     }
 
     /// Deals with the letters of deleted records.

@@ -117,6 +117,8 @@ struct Outcome {
     republishable: u64,
     /// The missing ones whose topics the group does not read.
     of_other_topics: u64,
+    /// They belong to aborted transactions.
+    aborted: u64,
     forgotten: u64,
     #[serde(skip)]
     is_by_offset: bool,
@@ -147,6 +149,7 @@ impl Report for Outcome {
             ),
             (self.unchanged, unchanged.to_owned(), Tone::Plain),
             (self.republished, format!("{would}republished"), Tone::Plain),
+            (self.aborted, format!("of an aborted transaction {would}dropped"), Tone::Plain),
             (self.forgotten, format!("{would}given up"), Tone::Plain),
             (
                 self.republishable,
@@ -188,6 +191,7 @@ impl Outcome {
         (self.missing, self.republishable) = (done.missing, done.republishable);
         self.of_other_topics = done.of_other_topics;
         self.uncertain = done.uncertain;
+        self.aborted = done.aborted;
     }
 
     fn conclude(&self, session: &Session) -> Result<Exit, CliError> {
