@@ -294,6 +294,16 @@ impl PartitionView {
         below.log_start(local_start, listed_from.flatten().unwrap_or(0))
     }
 
+    /// The size of the objects with records that are only in the bucket. `None` until this leader has
+    /// read the manifest.
+    pub fn offloaded_bytes(&self) -> Option<u64> {
+        let Some(local_start) = self.remote_end() else { return Some(0) };
+        let manifest = self.source().ok()?.manifest;
+        let spans = manifest.spans();
+        let offloaded = spans.filter(|span| span.end > manifest.start && span.base < local_start);
+        Some(offloaded.map(|span| span.bytes).sum())
+    }
+
     /// Like [`Self::log_start_offset`], but fails while it is not known.
     pub fn known_log_start_offset(&self) -> Result<Offset, Failure> {
         let start = self.log_start_offset();

@@ -394,6 +394,7 @@ mod tests {
             high_watermark: 10,
             log_end_offset: 10,
             size_bytes,
+            offloaded_bytes: Some(0),
             replicas: Vec::new(),
         }
     }

@@ -225,10 +225,13 @@ pub struct PartitionReplicas {
     pub high_watermark: Offset,
     /// The leader's log end offset.
     pub log_end_offset: Offset,
-    /// Size of the leader's log.
+    /// Size of the leader's log on its disk.
     pub size_bytes: u64,
     /// The leader first.
     pub replicas: Vec<ReplicaProgress>,
+    /// At least the size of the records that are only in the bucket. `None`: it is unknown.
+    #[serde(default)]
+    pub offloaded_bytes: Option<u64>,
 }
 
 /// The progress of one replica.

@@ -37,6 +37,34 @@ pub(super) fn await_offloaded(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
+fn a_limit_on_size_that_deletes_offloaded_or_restored_records_needs_consent() -> Result<()> {
+    Store::new()?.with(1, |cluster| {
+        let cli = cluster.cli();
+        create_with_local_retention(&cli, "1");
+        enable(&cli);
+        produce(&cli, "orders", 0..COUNT);
+        sync(&cli);
+        done(&cli, "topic restore orders --as restored --latest");
+        for topic in ["orders", "restored"] {
+            eventually("a disk with little of the topic", || {
+                let described = done(&cli, &format!("topic describe {topic} -o json")).json();
+                let size_bytes = described["topics"][0]["size_bytes"].as_u64();
+                Ok(size_bytes.is_some_and(|bytes| bytes < 12 << 20))
+            })?;
+            assert_holds(&cli, topic, 0..COUNT);
+            run(&cli, &format!("topic alter {topic} --set retention_bytes=16MiB")).exits(4);
+            done(&cli, &format!("topic alter {topic} --set retention_bytes=1GiB"));
+            let deletion = done(&cli, &format!("topic delete {topic} --dry-run -o json")).json();
+            assert!(
+                deletion["topics"][0]["size_bytes"].as_u64() >= Some(COUNT * 999),
+                "{deletion}"
+            );
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn offloaded_records_are_read_from_any_leader_and_a_new_replica_skips_them() -> Result<()> {
     Store::new()?.with(3, |cluster| {
         let cli = cluster.cli();

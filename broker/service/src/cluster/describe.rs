@@ -160,6 +160,7 @@ fn describe(broker: &Guarded, id: TopicPartition) -> Result<PartitionReplicas, F
         log_end_offset,
         size_bytes: reader.size_bytes(),
         replicas: std::iter::once(itself).chain(others).collect(),
+        offloaded_bytes: view.offloaded_bytes(),
     })
 }
 

@@ -102,7 +102,10 @@ struct Extent {
     log_start_offset: Offset,
     high_watermark: Offset,
     log_end_offset: Offset,
+    /// On the disk.
     size_bytes: u64,
+    /// Only in the bucket, as far as is known.
+    offloaded_bytes: u64,
 }
 
 /// Describes a topic. If it does not exist, the error suggests similar names.
@@ -119,11 +122,6 @@ async fn description(admin: &Admin, name: &str) -> Result<DescribeTopicResponse,
 async fn described(admin: &Admin, name: &str) -> Result<Described, CliError> {
     let description = description(admin, name).await?;
     let partitions = placement::partitions_of(&description.topic);
-    let alone = partitions.iter().all(|it| it.metadata.replicas.len() == 1);
-    // With a single replica, the answer of its broker is complete.
-    if alone && description.logs.len() == partitions.len() {
-        return Ok(Described::new(description, partitions, Vec::new()));
-    }
     let named: Vec<_> = partitions.iter().map(|it| (name, it.index)).collect();
     let seen = admin.describe_replicas(&named).await?;
     let mut troubles = troubles(admin, &description.topic).await;
@@ -185,6 +183,7 @@ impl Described {
                 high_watermark: seen.high_watermark,
                 log_end_offset: seen.log_end_offset,
                 size_bytes: seen.size_bytes,
+                offloaded_bytes: seen.offloaded_bytes.unwrap_or(0),
             });
         }
         let log = self.description.logs.iter().find(|log| log.partition == partition)?;
@@ -194,6 +193,7 @@ impl Described {
             high_watermark: log.high_watermark,
             log_end_offset: log.log_end_offset,
             size_bytes: log.size_bytes,
+            offloaded_bytes: 0,
         })
     }
 
@@ -210,6 +210,10 @@ impl Described {
     /// Bytes on disk of all partitions, one replica each.
     fn size_bytes(&self) -> u64 {
         self.extents().map(|it| it.size_bytes).sum()
+    }
+
+    fn offloaded_bytes(&self) -> u64 {
+        self.extents().map(|it| it.offloaded_bytes).sum()
     }
 }
 

@@ -205,6 +205,7 @@ mod tests {
             high_watermark: 9,
             log_end_offset: 9,
             size_bytes: 100,
+            offloaded_bytes: Some(0),
             replicas: vec![
                 replica(1, Some(9), 0, true),
                 replica(2, Some(5), 40, true),

@@ -24,15 +24,10 @@ pub(super) async fn records(admin: &Admin, topic: &TopicMetadata) -> Vec<Records
     // The search skips transaction markers, but no record, not even one without a timestamp.
     let any_record = OffsetSpec::Timestamp(TimestampMs::MIN);
     let firsts: Vec<_> = partitions.iter().map(|(name, at)| (*name, *at, any_record)).collect();
-    let (logs, firsts, backup) = tokio::join!(
-        admin.describe_replicas(&partitions),
-        admin.list_offsets(&firsts),
-        admin.describe_topic_backup(topic),
-    );
+    let (logs, firsts) =
+        tokio::join!(admin.describe_replicas(&partitions), admin.list_offsets(&firsts));
     let mut logs = logs.unwrap_or_default().into_iter();
     let mut firsts = firsts.unwrap_or_default().into_iter();
-    // Leaders report offloaded records only in the size of the whole topic's backup.
-    let offloaded_bytes_max = (backup.unprotected == 0).then_some(backup.size_bytes);
     let now_ms = jiff::Timestamp::now().as_millisecond();
     let mut found = Vec::new();
     for partition in &topic.partitions {
@@ -44,7 +39,7 @@ pub(super) async fn records(admin: &Admin, topic: &TopicMetadata) -> Vec<Records
                 if first.as_ref().is_some_and(|first| is_no_record(first, log.log_end_offset)) => {}
             Some(log) => found.push(Records {
                 age_ms: first.and_then(|first| age_ms(&first, now_ms)),
-                size_bytes: offloaded_bytes_max.map(|bytes| bytes + log.size_bytes),
+                size_bytes: log.offloaded_bytes.map(|bytes| bytes + log.size_bytes),
                 is_in_sync: partition.isr.len() == partition.replicas.len(),
             }),
         }

@@ -45,6 +45,7 @@ pub(crate) fn operations(all: &mut Vec<Sample>) {
         log_end_offset: 100,
         size_bytes: 1 << 30,
         replicas: vec![progress],
+        offloaded_bytes: Some(0),
     };
     part(all, &progress);
     part(all, &replicas);

@@ -277,6 +277,7 @@ mod tests {
             high_watermark: 90,
             log_end_offset: 100,
             size_bytes: 1 << 20,
+            offloaded_bytes: Some(0),
             replicas: vec![
                 replica(1, Some(100), 0, 0),
                 replica(2, Some(88), 3 << 10, 2500),

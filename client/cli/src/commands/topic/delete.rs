@@ -128,7 +128,7 @@ impl DeletedTopic {
             id: topic.description.topic.id,
             partitions: topic.partitions.len(),
             records: topic.record_count(),
-            size_bytes: topic.size_bytes(),
+            size_bytes: topic.size_bytes() + topic.offloaded_bytes(),
             deleted: false,
             is_unknown: false,
             backup_problem: None,

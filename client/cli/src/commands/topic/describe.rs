@@ -450,6 +450,7 @@ mod tests {
             high_watermark: 30,
             log_end_offset: 40,
             size_bytes: 4000,
+            offloaded_bytes: Some(0),
             replicas: vec![replica(1, 40), replica(2, 30)],
         })];
         let topic = DescribedTopic::new(described, false);

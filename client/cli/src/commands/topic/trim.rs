@@ -240,7 +240,8 @@ fn cut(log: &super::Extent, point: Point, time: Option<Offset>) -> Cut {
     let extent = Extent { start, end: log.high_watermark, from_time: time, to_time: None };
     let new_start = point.resolve(&extent, time);
     let (records, all) = (new_start - start, log.log_end_offset.saturating_sub(start));
-    let share = u128::from(log.size_bytes) * u128::from(records) / u128::from(all.max(1));
+    let size_bytes = log.size_bytes + log.offloaded_bytes;
+    let share = u128::from(size_bytes) * u128::from(records) / u128::from(all.max(1));
     Cut {
         partition: log.partition,
         log_start_before: start,
@@ -264,7 +265,8 @@ mod tests {
             log_start_offset: 100,
             high_watermark: 200,
             log_end_offset: 200,
-            size_bytes: 1_000,
+            size_bytes: 600,
+            offloaded_bytes: 400,
         };
         let at = cut(&log, Point::At(125), None);
         assert_eq!((at.log_start, at.records, at.size_bytes_estimate), (125, 25, 250));

@@ -520,7 +520,8 @@ impl Filler {
         let indexes = (0..).take(self.partitions.len());
         let partitions: Vec<_> = indexes.map(|index| (&*self.topic, index)).collect();
         for log in self.admin.describe_replicas(&partitions).await? {
-            if log?.size_bytes > limit {
+            let log = log?;
+            if log.size_bytes + log.offloaded_bytes.unwrap_or(0) > limit {
                 let limit = quantity::bytes(limit);
                 return Ok(Some(format!("a retention of {limit} would delete some records")));
             }
