@@ -3,6 +3,7 @@
 //! One segment is rewritten at a time, and the corrupt partitions take turns. What cannot be
 //! repaired is reported and tried again. `docs/design/corruption.md` has the rules.
 
+mod aborted;
 mod backup;
 pub mod damage_watch;
 pub mod leader_handoff;

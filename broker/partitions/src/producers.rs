@@ -5,6 +5,7 @@
 //! feeds it from the log, and rebuilds it after a truncation.
 
 mod gaps;
+mod known;
 mod limit;
 mod offloaded;
 mod refusal;
@@ -31,10 +32,12 @@ use tidemark_storage::{
     DiskError, OpenError, ReadError, ReadOutcome, Residency, SUMMARY_BYTES_MAX, Summary,
 };
 
-pub use self::offloaded::{has_producers, summary_from_leader};
 pub(super) use self::refusal::refusal;
 use self::{gaps::Gaps, limit::Limit};
-use crate::unconfirmed::Started;
+pub use self::{
+    known::KnownTransactions,
+    offloaded::{has_producers, summary_from_leader},
+};
 
 /// A summary is due after this many appended bytes. It bounds what a restart reads.
 const SUMMARY_EVERY_BYTES: u64 = 16 << 20;
@@ -416,13 +419,6 @@ impl Producers {
             producer: ProducerIdentity { producer_id, epoch: known.epoch },
             coordinator_epoch: known.coordinator_epoch,
             started_ms: known.transaction_start_ms,
-        })
-    }
-
-    pub fn started_transactions(&self) -> impl Iterator<Item = Started> {
-        self.states.open_transactions().filter_map(|(producer_id, known)| {
-            let producer = ProducerIdentity { producer_id, epoch: known.epoch };
-            Some(Started { producer, start: known.transaction_start? })
         })
     }
 

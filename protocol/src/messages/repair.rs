@@ -35,7 +35,7 @@ impl ReadReplicaRequest {
 }
 
 /// Payload: whole batches, from the one that has the requested offset.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct ReadReplicaResponse {
     /// The end of what was read or verified. The requested offset if that is corrupt or not in the
@@ -54,4 +54,7 @@ pub struct ReadReplicaResponse {
     /// See [`ReplicaLog::deleted_below`](super::ReplicaLog::deleted_below).
     #[serde(default)]
     pub deleted_below: Option<Offset>,
+    /// The aborted transactions with batches among those that were read.
+    #[serde(default)]
+    pub aborted: Vec<super::AbortedRecords>,
 }

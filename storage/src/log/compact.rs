@@ -50,16 +50,13 @@ const KEYS_MAX: usize = 1 << 20;
 
 pub(super) const REPLACED_BYTES_MAX: usize = 64 << 20;
 
-/// The end of a segment that compaction or a repair replaced. It overrides the checkpoint, but only if
-/// the file has exactly this length: after a crash the old file may still be there.
+/// The end of a segment that compaction replaced. It overrides the checkpoint, but only if the file
+/// has exactly this length: after a crash the old file may still be there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ReplacedSegment {
     pub base: Offset,
     pub file_bytes: u64,
     pub end: IndexEntry,
-    /// Whether compaction has rewritten it, also before a repair. Releases before 0.6.0 do not say.
-    #[serde(default)]
-    pub is_compacted: bool,
 }
 
 /// Rewrites sealed segments into new files, without superseded records. May be run on any thread.
@@ -315,7 +312,7 @@ impl<D: Disk> CompactionJob<D> {
         new.set_pinned(true);
         new.keep_older(Arc::new(index.entries));
         new.install(file);
-        let mark = ReplacedSegment { base: first.base, file_bytes, end, is_compacted: true };
+        let mark = ReplacedSegment { base: first.base, file_bytes, end };
         Ok(Some(Replacement { old, new, mark }))
     }
 }

@@ -7,10 +7,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use tidemark_bucket::{Entry, layout};
-use tidemark_partitions::view::PartitionView;
-use tidemark_protocol::{Offset, TimestampMs, batch::BatchHeader, messages::AbortedRecords};
+use tidemark_partitions::{producers::KnownTransactions, view::PartitionView};
+use tidemark_protocol::Offset;
 use tidemark_storage::CompactionState;
 
+use super::aborted::{counts_as_committed, emptied, is_listed};
 use crate::{
     Node,
     bucket::{BucketHandle, is_copied},
@@ -44,12 +45,13 @@ impl<'a> Backup<'a> {
         first.filter(is_copy).ok_or_else(|| "they were never copied".to_owned())
     }
 
-    /// The first batches of `wanted`, and how far they may have been compacted. Below `compacted_end` they have no
-    /// aborted records, because the log has removed those and no longer knows that they were aborted.
+    /// The first batches of `wanted`, and how far they may have been compacted. They have no aborted records below
+    /// `compacted_end`, and none that would count as committed.
     pub(super) async fn read(
         &self,
         wanted: Range<Offset>,
         compacted_end: Offset,
+        known: &KnownTransactions,
     ) -> Result<(Bytes, CompactionState), String> {
         let entry = self.find(wanted.start).await?;
         let size = entry.bytes.try_into().unwrap_or(usize::MAX);
@@ -64,7 +66,9 @@ impl<'a> Backup<'a> {
             if is_compacted {
                 state.aborted_from = batch.header.next_offset();
             }
-            if is_compacted && is_aborted(&entry, &batch.header) {
+            if is_listed(&entry.aborted, &batch.header)
+                && (is_compacted || counts_as_committed(known, &batch.header))
+            {
                 bytes.extend_from_slice(&emptied(&batch.header, now_ms));
             } else {
                 bytes.extend_from_slice(batch.bytes());
@@ -72,21 +76,4 @@ impl<'a> Backup<'a> {
         }
         Ok((lease.attach(bytes.into()), state))
     }
-}
-
-fn is_aborted(entry: &Entry, header: &BatchHeader) -> bool {
-    let has_batch = |aborted: &AbortedRecords| {
-        aborted.producer_id == header.producer_id
-            && (aborted.first_offset..=aborted.last_offset).contains(&header.base_offset)
-    };
-    header.is_transactional() && !header.is_control() && entry.aborted.iter().any(has_batch)
-}
-
-/// An aborted batch as compaction leaves it: with its producer and sequences, but in no transaction.
-fn emptied(header: &BatchHeader, now_ms: TimestampMs) -> [u8; BatchHeader::BYTES] {
-    let mut bytes = [0; BatchHeader::BYTES];
-    // A timestamp in the future must not keep it from retention.
-    let max_timestamp = header.max_timestamp.min(now_ms);
-    BatchHeader { attributes: 0, record_count: 0, max_timestamp, ..*header }.seal(&mut bytes);
-    bytes
 }

@@ -32,6 +32,11 @@ pub async fn read_replica(
     // Before the read, as the removals come after it: a compaction may be installed in between.
     let cleaned_end =
         RepairCommand::ask(&view, RepairCommand::Inspect).await?.compaction.cleaned_end;
+    let mut aborted = Vec::new();
+    if !verify_only {
+        let transactions = |reply| RepairCommand::Transactions(offset..end_offset, reply);
+        aborted = RepairCommand::ask(&view, transactions).await?.aborted;
+    }
     let (its_view, metrics) = (Arc::clone(&view), node.metrics.clone());
     let reading = node.cold_reads.run(move || {
         let reader = &its_view.reader;
@@ -63,6 +68,8 @@ pub async fn read_replica(
     response.damaged_from = view.reader.damaged_from();
     response.leader_epoch = leader_epoch.filter(|epoch| view.leader_epoch(Some(*epoch)).is_ok());
     response.cleaned_end = cleaned_end;
+    aborted.retain(|records| records.first_offset < next_offset);
+    response.aborted = aborted;
     response.removals_end = view.reader.removals_end();
     Ok((response, lease.attach(bytes)))
 }

@@ -3,7 +3,9 @@
 use std::{ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tidemark_partitions::{shard::RepairCommand, view::PartitionView};
+use tidemark_partitions::{
+    producers::KnownTransactions, shard::RepairCommand, view::PartitionView,
+};
 use tidemark_protocol::{
     BrokerId, ErrorCode, Failure, LeaderEpoch, Offset,
     messages::{ReadReplicaRequest, ReadReplicaResponse},
@@ -16,7 +18,7 @@ use tidemark_storage::{CompactionState, ReadError, RepairError, RepairStep, Stor
 use tidemark_tiering::boundary::Start;
 use tokio::time::sleep;
 
-use super::{OtherReplicas, backup::Backup, pace};
+use super::{OtherReplicas, aborted::without_forgotten, backup::Backup, pace};
 use crate::Node;
 
 /// How often, and how many times, a job is requested while the log is being flushed for it.
@@ -247,6 +249,12 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
             };
             let _memory = self.node.memory.replication.charge(bytes.len());
             pace(bytes.len()).await;
+            let bytes = if response.aborted.is_empty() {
+                bytes
+            } else {
+                let known = self.known_transactions(&wanted).await?;
+                without_forgotten(&bytes, &response.aborted, &known, self.node.clock.wall_ms())
+            };
             let theirs = CompactionState::new(response.cleaned_end, response.removals_end);
             let until = wanted.end;
             let added;
@@ -292,13 +300,22 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
     ) -> Result<(RepairJob, Option<Result<(), String>>), Failure> {
         let Some(backup) = Backup::of(self.node, self.view) else { return Ok((job, None)) };
         let until = wanted.end;
-        let (bytes, theirs) = match backup.read(wanted, job.cleaned_end_needed()).await {
+        let known = self.known_transactions(&wanted).await?;
+        let (bytes, theirs) = match backup.read(wanted, job.cleaned_end_needed(), &known).await {
             Ok(read) => read,
             Err(why) => return Ok((job, Some(Err(why)))),
         };
         pace(bytes.len()).await;
         let (job, added) = self.blocking(job, move |job| job.add(bytes, until, theirs)).await?;
         Ok((job, Some(added.map_err(|error| error.to_string()))))
+    }
+
+    async fn known_transactions(
+        &self,
+        offsets: &Range<Offset>,
+    ) -> Result<KnownTransactions, Failure> {
+        RepairCommand::ask(self.view, |reply| RepairCommand::Transactions(offsets.clone(), reply))
+            .await
     }
 
     /// Asks a replica to compact its log below `end`. Returns whether it can.

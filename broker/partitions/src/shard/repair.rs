@@ -1,5 +1,7 @@
 //! The shard's part in the repair of a corrupt log: it begins and installs the jobs that
-//! `background::repair` runs, and tells the replica the outcome.
+//! `tidemark_node::repair` runs, and tells the replica the outcome.
+
+use std::ops::Range;
 
 use tidemark_protocol::{Failure, LeaderEpoch, Offset, TopicPartition};
 use tidemark_replication::{Event, Fallback};
@@ -9,7 +11,9 @@ use tidemark_tiering::boundary::Start;
 use tokio::sync::oneshot;
 
 use super::{Command, Shard, ShardContext, Urgency, effects, partition::Partition};
-use crate::{flusher::FlushKind, remote::Leadership, view::PartitionView};
+use crate::{
+    flusher::FlushKind, producers::KnownTransactions, remote::Leadership, view::PartitionView,
+};
 
 /// A step of a repair.
 #[derive(Debug)]
@@ -17,6 +21,7 @@ pub enum RepairCommand {
     Inspect(oneshot::Sender<RepairState>),
     /// Say whether the log has records from this offset on that are known to be committed.
     IsProtected(Offset, oneshot::Sender<bool>),
+    Transactions(Range<Offset>, oneshot::Sender<KnownTransactions>),
     /// Return a job for the segment or gap with this offset. `None`: a flush has to complete first.
     Begin(Offset, oneshot::Sender<Result<Option<RepairJob>, Failure>>),
     /// Compact the log below this offset soon, for the repair of another replica.
@@ -66,6 +71,9 @@ impl Shard {
             }
             RepairCommand::IsProtected(offset, reply) => {
                 reply.send(partition.replica.is_protected(offset)).ok();
+            }
+            RepairCommand::Transactions(offsets, reply) => {
+                drop(reply.send(partition.producers.known_transactions(&offsets)));
             }
             RepairCommand::Begin(offset, reply) => {
                 drop(reply.send(partition.begin_repair(offset, context)));

@@ -102,10 +102,7 @@ impl<D: Disk> fmt::Debug for RepairOutcome<D> {
 impl<D: Disk> RepairJob<D> {
     pub(super) fn new(log: &Log<D>, target: Target<D>) -> Self {
         let (own, start) = (log.compaction_state(), target.offsets.start);
-        let compacted = log
-            .replaced
-            .iter()
-            .filter(|segment| segment.is_compacted || log.config.cleanup.compact);
+        let compacted = log.replaced.iter().filter(|_| log.config.cleanup.compact);
         // What is copied must be verified against the index, however recently it was read.
         log.reader().verify_again(start);
         Self {
@@ -416,12 +413,7 @@ impl<D: Disk> RepairJob<D> {
             own_removals_end: self.own.removals_end,
             removals_end,
             new,
-            mark: ReplacedSegment {
-                base,
-                file_bytes,
-                end,
-                is_compacted: self.compacted_end > base,
-            },
+            mark: ReplacedSegment { base, file_bytes, end },
             is_index_valid: old_index.is_some_and(|index| index.seal == end),
         })
     }
