@@ -33,8 +33,8 @@ impl Outputs {
     }
 }
 
-/// A guard that a thread holds while it runs shards. The shards' results wake nobody until the
-/// guard is dropped, so one commit and one push on each stream take them all. It is named after
+/// Defers wake-ups while a thread runs shards, so that their results are batched into one commit and
+/// one push on each stream. Dropping it wakes the committer and the streams. It is named after
 /// Linux's `blk_plug`.
 pub(super) struct Plug<'a>(&'a Outputs);
 
