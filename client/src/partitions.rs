@@ -148,6 +148,8 @@ impl LeaderRequests<'_> {
                 Ok(outcomes) => outcomes,
                 // Other partitions may have been changed, and the caller has to learn that.
                 Err(_) if retry == Retry::Idempotent => break,
+                // Whether the last retry gets its response in time is a matter of chance.
+                Err(_) if Instant::now() >= deadline => break,
                 Err(error) => return Err(error),
             };
         }

@@ -389,6 +389,20 @@ async fn offset_requests_go_to_the_new_leader() {
 }
 
 #[tokio::test]
+async fn a_retry_that_meets_the_deadline_keeps_the_outcome_of_each_partition() {
+    let (first, second, client) = cluster().await;
+    let latest = [("t", 0, OffsetSpec::Latest)];
+    assert!(client.admin().list_offsets(&latest).await.unwrap()[0].is_ok());
+    first.inject(Api::ListOffsets, Fault::Refuse(ErrorCode::NotLeader));
+    for broker in [&first, &second] {
+        broker.inject(Api::Metadata, Fault::Swallow);
+    }
+    let admin = client.admin().with_timeout(Duration::from_secs(2));
+    let outcome = admin.list_offsets(&latest).await.unwrap().remove(0);
+    assert_eq!(outcome.unwrap_err().code(), Some(ErrorCode::NotLeader));
+}
+
+#[tokio::test]
 async fn a_fenced_broker_answers_and_an_unknown_one_is_an_error() {
     let (_first, second, client) = cluster().await;
     second.fence(true);
