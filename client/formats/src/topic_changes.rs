@@ -93,12 +93,10 @@ pub async fn unknown_racks(admin: &Admin, settings: &TopicSettings) -> Vec<Strin
 /// Warns before a deletion, which waits only briefly for the backup.
 pub async fn late_backup(admin: &Admin, topic: &TopicMetadata) -> Option<String> {
     let backup = admin.clone().with_timeout(BACKUP_TIMEOUT).describe_topic_backup(topic).await;
-    let state = if backup.unprotected > 0 {
-        "is not known to have caught up".to_owned()
-    } else if backup.lag > backup.target_lag {
-        format!("is {} behind", period(backup.lag))
-    } else {
-        return None;
+    let state = match backup {
+        Ok(backup) if backup.unprotected == 0 && backup.lag <= backup.target_lag => return None,
+        Ok(backup) if backup.unprotected == 0 => format!("is {} behind", period(backup.lag)),
+        Ok(_) | Err(_) => "is not known to have caught up".to_owned(),
     };
     Some(format!(
         "the backup of {} {state}, so the upload before its deletion may fail; \

@@ -122,7 +122,10 @@ impl Admin {
     }
 
     /// The `target_lag`, `lag` and `unprotected` of one topic. All are 0 if it is not copied.
-    pub async fn describe_topic_backup(&self, topic: &TopicMetadata) -> Backup {
+    ///
+    /// # Errors
+    /// When no broker says whether it is copied.
+    pub async fn describe_topic_backup(&self, topic: &TopicMetadata) -> Result<Backup, AdminError> {
         let (call, mut request) = (&self.begin_call(), DescribeBucketRequest::new(false));
         request.topic = Some(topic.id);
         let leaders: BTreeSet<_> = topic.partitions.iter().filter_map(|it| it.leader).collect();
@@ -132,14 +135,14 @@ impl Admin {
             join_all(leaders.into_iter().map(ask)).await.into_iter().flatten().collect();
         let mut backup = Backup::of(&responses, 0);
         if responses.is_empty() {
-            let any = self.begin_call().read(&Target::Any, &request).await;
-            backup.target_lag = Duration::from_millis(any.map_or(0, |it| it.target_lag_ms));
+            let any = self.begin_call().read(&Target::Any, &request).await?;
+            backup.target_lag = Duration::from_millis(any.target_lag_ms);
         }
         if !backup.target_lag.is_zero() {
             let reported = responses.iter().map(|(_, it)| u64::from(it.led_partitions)).sum();
             backup.unprotected += (topic.partitions.len() as u64).saturating_sub(reported);
         }
-        backup
+        Ok(backup)
     }
 
     /// Performs one step of a restore, within this `Admin`'s timeout. `tidemark cluster restore` shows

@@ -68,7 +68,7 @@ async fn is_uploaded(
     let topics =
         admin.metadata(Some(names.iter().map(|&name| name.to_owned()).collect())).await?.topics;
     for topic in &topics {
-        let own = admin.describe_topic_backup(topic).await;
+        let own = admin.describe_topic_backup(topic).await?;
         if own.unprotected > 0 || own.lag > waited + age {
             return Ok(false);
         }
