@@ -70,6 +70,14 @@ async fn no_record_is_skipped_and_each_output_is_written_once() -> Outcome {
         has_seen_all && cluster.cli(["group", "lag", "shop-copying", "--wait", "2s"]).await.is_ok()
     })
     .await;
+    // The worker without a successor may have left a transaction, which hides later outputs until it times out.
+    until("the end of all transactions", async || {
+        let listed = cluster.cli(["txn", "list"]).await;
+        listed.is_ok_and(|it| {
+            ["ongoing", "committing", "aborting"].iter().all(|open| !it.contains(open))
+        })
+    })
+    .await;
     assert!(read(&cluster, "numbers").await? == all, "an input is missing or repeated");
     assert!(read(&cluster, "copies").await? == all, "an output is missing or repeated");
     Ok(())
