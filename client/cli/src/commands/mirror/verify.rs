@@ -83,6 +83,9 @@ impl Report for Verified {
                 let topics = quantity::counted(self.unlisted_topics.into(), "more topic");
                 page.line(&format!("these are equal, but {topics} could not be listed"), Tone::Bad);
             }
+            0 if self.topics.iter().all(|topic| topic.equal_records == 0) => {
+                page.line("nothing was compared: no record is in both clusters", Tone::Plain);
+            }
             0 => page.line("all copied records equal the source's", Tone::Good),
             count => page.line(
                 &format!(
