@@ -57,4 +57,10 @@ pub struct ReadReplicaResponse {
     /// The aborted transactions with batches among those that were read.
     #[serde(default)]
     pub aborted: Vec<super::AbortedRecords>,
+    /// Those whose marker this replica does not have yet.
+    #[serde(default)]
+    pub open: Vec<super::AbortedRecords>,
+    /// The transactional batches below this offset that are in neither list are committed.
+    #[serde(default)]
+    pub outcomes_end: Offset,
 }

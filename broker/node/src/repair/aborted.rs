@@ -3,15 +3,16 @@
 //! A replica forgets an aborted transaction once compaction has emptied its batches, and never learns of one
 //! that was emptied before the replica copied it. A source that has compacted less still has those records.
 //!
-//! Invariant: a batch that its source lists as aborted enters the log only if this replica lists it too, or
-//! will when it has read the batch and its marker. Any other such batch is emptied, as compaction did.
+//! Invariant: a transactional batch that this replica would serve as committed enters its log only if the source
+//! shows that no compaction can have emptied it as aborted. If the source lists it as aborted, it is emptied
+//! again. If the source cannot tell, it is refused.
 
 use bytes::Bytes;
 use tidemark_partitions::producers::KnownTransactions;
 use tidemark_protocol::{
     TimestampMs,
     batch::{BatchHeader, batches},
-    messages::AbortedRecords,
+    messages::{AbortedRecords, ReadReplicaResponse},
 };
 
 pub(super) fn is_listed(aborted: &[AbortedRecords], header: &BatchHeader) -> bool {
@@ -29,26 +30,47 @@ pub(super) fn counts_as_committed(known: &KnownTransactions, header: &BatchHeade
         && !known.gaps.iter().any(|gap| gap.contains(&header.base_offset))
 }
 
-/// Another replica's batches, in which those that it lists as `aborted` cannot count as committed here.
+/// Another replica that has sent batches.
+#[derive(Clone, Copy)]
+pub(super) struct Source<'a> {
+    pub(super) response: &'a ReadReplicaResponse,
+    pub(super) is_electable: bool,
+}
+
+impl Source<'_> {
+    /// Compaction empties a batch only after its marker is committed. An electable replica has every committed
+    /// marker, whereas any other one may just be behind.
+    fn may_lack_abort(self, header: &BatchHeader) -> bool {
+        header.base_offset >= self.response.outcomes_end
+            || !self.is_electable && is_listed(&self.response.open, header)
+    }
+}
+
+/// The source's batches up to the first one that is refused. `None`: that is the very first.
 pub(super) fn without_forgotten(
     bytes: &Bytes,
-    aborted: &[AbortedRecords],
+    source: Source<'_>,
     known: &KnownTransactions,
     now_ms: TimestampMs,
-) -> Bytes {
+) -> Option<Bytes> {
     let mut kept = Vec::with_capacity(bytes.len());
     let mut parsed_bytes = 0;
     for batch in batches(bytes.clone()).map_while(Result::ok) {
+        let header = &batch.header;
         parsed_bytes += batch.bytes().len();
-        if is_listed(aborted, &batch.header) && counts_as_committed(known, &batch.header) {
-            kept.extend_from_slice(&emptied(&batch.header, now_ms));
+        let may_be_forgotten =
+            header.is_transactional() && !header.is_control() && counts_as_committed(known, header);
+        if may_be_forgotten && is_listed(&source.response.aborted, header) {
+            kept.extend_from_slice(&emptied(header, now_ms));
+        } else if may_be_forgotten && source.may_lack_abort(header) {
+            return (!kept.is_empty()).then(|| kept.into());
         } else {
             kept.extend_from_slice(batch.bytes());
         }
     }
     // The repair job reports an invalid batch.
     kept.extend_from_slice(&bytes[parsed_bytes..]);
-    kept.into()
+    Some(kept.into())
 }
 
 /// An aborted batch as compaction leaves it: with its producer and sequences, but in no transaction.
@@ -66,8 +88,25 @@ mod tests {
 
     const TRANSACTIONAL: u16 = 0x10;
 
-    #[test]
-    fn an_aborted_batch_is_emptied_unless_this_replica_lists_it_or_will() {
+    #[derive(Debug, PartialEq, Eq)]
+    enum Fate {
+        Kept,
+        Emptied,
+        Refused,
+    }
+
+    fn listed() -> Vec<AbortedRecords> {
+        vec![AbortedRecords { producer_id: 7, first_offset: 5, last_offset: 6 }]
+    }
+
+    /// The response of a source that knows the batch as committed.
+    fn response() -> ReadReplicaResponse {
+        let mut response = ReadReplicaResponse::default();
+        response.outcomes_end = 7;
+        response
+    }
+
+    fn fate(source: Source<'_>, known: &KnownTransactions) -> Fate {
         let mut header = BatchHeader {
             base_offset: 5,
             batch_bytes: 0,
@@ -84,17 +123,43 @@ mod tests {
         };
         let mut batch = [0; BatchHeader::BYTES];
         header.seal(&mut batch);
-        let batch = Bytes::copy_from_slice(&batch);
-        let listed = vec![AbortedRecords { producer_id: 7, first_offset: 5, last_offset: 6 }];
-        let stays = |aborted: &[AbortedRecords], known: KnownTransactions| {
-            let repaired = without_forgotten(&batch, aborted, &known, 0);
-            BatchHeader::parse(&repaired).unwrap().is_transactional()
-        };
-        let nothing = KnownTransactions::default;
-        assert!(stays(&[], nothing()), "it is committed");
-        assert!(!stays(&listed, nothing()));
-        assert!(stays(&listed, KnownTransactions { aborted: listed.clone(), ..nothing() }));
-        assert!(stays(&listed, KnownTransactions { open: listed.clone(), ..nothing() }));
-        assert!(stays(&listed, KnownTransactions { gaps: vec![0..1, 4..6], ..nothing() }));
+        match without_forgotten(&Bytes::copy_from_slice(&batch), source, known, 0) {
+            None => Fate::Refused,
+            Some(bytes) if BatchHeader::parse(&bytes).unwrap().is_transactional() => Fate::Kept,
+            Some(_) => Fate::Emptied,
+        }
+    }
+
+    #[test]
+    fn an_aborted_batch_is_emptied_unless_this_replica_lists_it_or_will() {
+        let (mut response, nothing) = (response(), KnownTransactions::default);
+        let source = Source { response: &response, is_electable: true };
+        assert_eq!(fate(source, &nothing()), Fate::Kept);
+        response.aborted = listed();
+        let source = Source { response: &response, is_electable: true };
+        assert_eq!(fate(source, &nothing()), Fate::Emptied);
+        for known in [
+            KnownTransactions { aborted: listed(), ..nothing() },
+            KnownTransactions { open: listed(), ..nothing() },
+            KnownTransactions { gaps: vec![0..1, 4..6], ..nothing() },
+        ] {
+            assert_eq!(fate(source, &known), Fate::Kept, "{known:?}");
+        }
+    }
+
+    #[test]
+    fn a_batch_is_refused_if_its_source_may_not_know_of_an_abort() {
+        let nothing = KnownTransactions::default();
+        // Release 0.5.0 sends neither list.
+        let silent = Source { response: &ReadReplicaResponse::default(), is_electable: true };
+        assert_eq!(fate(silent, &nothing), Fate::Refused);
+        let known = KnownTransactions { aborted: listed(), ..nothing.clone() };
+        assert_eq!(fate(silent, &known), Fate::Kept);
+
+        let mut response = response();
+        response.open = listed();
+        let behind = Source { response: &response, is_electable: false };
+        assert_eq!(fate(behind, &nothing), Fate::Refused);
+        assert_eq!(fate(Source { is_electable: true, ..behind }, &nothing), Fate::Kept);
     }
 }

@@ -4,10 +4,12 @@
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use tidemark_partitions::{reads::read_failure, shard::RepairCommand};
+use tidemark_partitions::{
+    producers::KnownTransactions, reads::read_failure, shard::RepairCommand,
+};
 use tidemark_protocol::{
     ErrorCode, Failure, Offset,
-    messages::{ReadReplicaRequest, ReadReplicaResponse},
+    messages::{AbortedRecords, ReadReplicaRequest, ReadReplicaResponse},
 };
 use tidemark_runtime::disk::Reader;
 use tidemark_storage::{ReadError, ReadOutcome, Residency, disk::FileSlice};
@@ -32,10 +34,11 @@ pub async fn read_replica(
     // Before the read, as the removals come after it: a compaction may be installed in between.
     let cleaned_end =
         RepairCommand::ask(&view, RepairCommand::Inspect).await?.compaction.cleaned_end;
-    let mut aborted = Vec::new();
+    let end_before = view.reader.log_end_offset();
+    let mut known = KnownTransactions::default();
     if !verify_only {
         let transactions = |reply| RepairCommand::Transactions(offset..end_offset, reply);
-        aborted = RepairCommand::ask(&view, transactions).await?.aborted;
+        known = RepairCommand::ask(&view, transactions).await?;
     }
     let (its_view, metrics) = (Arc::clone(&view), node.metrics.clone());
     let reading = node.cold_reads.run(move || {
@@ -68,8 +71,12 @@ pub async fn read_replica(
     response.damaged_from = view.reader.damaged_from();
     response.leader_epoch = leader_epoch.filter(|epoch| view.leader_epoch(Some(*epoch)).is_ok());
     response.cleaned_end = cleaned_end;
-    aborted.retain(|records| records.first_offset < next_offset);
-    response.aborted = aborted;
+    // A gap may hide the marker of any earlier batch.
+    let has_later_gap = known.gaps.iter().any(|gap| gap.end > offset);
+    response.outcomes_end = if has_later_gap { offset } else { end_before };
+    let was_read = |records: &AbortedRecords| records.first_offset < next_offset;
+    response.aborted = known.aborted.into_iter().filter(was_read).collect();
+    response.open = known.open.into_iter().filter(was_read).collect();
     response.removals_end = view.reader.removals_end();
     Ok((response, lease.attach(bytes)))
 }

@@ -18,7 +18,12 @@ use tidemark_storage::{CompactionState, ReadError, RepairError, RepairStep, Stor
 use tidemark_tiering::boundary::Start;
 use tokio::time::sleep;
 
-use super::{OtherReplicas, aborted::without_forgotten, backup::Backup, pace};
+use super::{
+    OtherReplicas,
+    aborted::{Source, without_forgotten},
+    backup::Backup,
+    pace,
+};
 use crate::Node;
 
 /// How often, and how many times, a job is requested while the log is being flushed for it.
@@ -249,11 +254,15 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
             };
             let _memory = self.node.memory.replication.charge(bytes.len());
             pace(bytes.len()).await;
-            let bytes = if response.aborted.is_empty() {
-                bytes
-            } else {
-                let known = self.known_transactions(&wanted).await?;
-                without_forgotten(&bytes, &response.aborted, &known, self.node.clock.wall_ms())
+            let known = self.known_transactions(&wanted).await?;
+            let source = Source { response: &response, is_electable };
+            let Some(bytes) = without_forgotten(&bytes, source, &known, self.node.clock.wall_ms())
+            else {
+                reasons.push(format!(
+                    "broker {broker}: it cannot tell whether their transaction was aborted until it has \
+                     caught up, is repaired, and runs 0.6.0 or later"
+                ));
+                continue;
             };
             let theirs = CompactionState::new(response.cleaned_end, response.removals_end);
             let until = wanted.end;
