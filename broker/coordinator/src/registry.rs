@@ -25,7 +25,7 @@ use tidemark_protocol::{
 use self::{add::Addition, record::Change};
 pub use self::{
     catalog::Catalog,
-    plan::{Plan, Reach},
+    plan::{Origins, Plan, Reach},
     read::unknown_schema,
     state::RegistryState,
 };

@@ -108,6 +108,9 @@ pub struct RestoreRequest {
     /// The number of the cut that `Latest` extends, or 0 for none. `None`: the newest one up to `at_ms`.
     #[serde(default)]
     pub base_cut: Option<u64>,
+    /// Whether topics may be restored although schema ids of their source mean something else here.
+    #[serde(default)]
+    pub allows_id_overlap: bool,
 }
 
 /// Which state of the backup is restored.
@@ -154,6 +157,7 @@ impl RestoreRequest {
             state: RestoredState::Unspecified,
             allows_open: false,
             base_cut: None,
+            allows_id_overlap: false,
         }
     }
 }

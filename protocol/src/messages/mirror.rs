@@ -115,6 +115,8 @@ pub enum MirrorWaiver {
     OlderRecords,
     /// The client saves the records of diverged topics before it replaces them.
     DivergedRecords,
+    /// No copied record names a schema id that may mean another schema here.
+    SchemaIds,
 }
 
 /// Every action can be repeated.

@@ -212,9 +212,6 @@ pub struct CatalogPage {
     /// The versions come first, then the retired ids, and then the settings.
     pub entries: Vec<CatalogEntry>,
     pub has_more: bool,
-    /// The highest id of the versions that ACLs have kept from this page, or 0.
-    #[serde(default)]
-    pub hidden_max_id: u32,
 }
 
 /// `identity` is that of [`SchemaDigests`].

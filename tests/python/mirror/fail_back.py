@@ -79,9 +79,9 @@ def deleted_state(east: Cluster, west: Cluster) -> None:
 def known_problems(east: Cluster, west: Cluster) -> None:
     """A forced promotion reports what the mirror had found before its source was lost."""
     east.run("topic create orders")
-    east.register("orders-value", "Order", {"id": "long"})
     west.register("people-value", "Person", {"age": "long"})
-    west.run("mirror start east")
+    west.run("mirror start east --allow-id-overlap")
+    east.register("orders-value", "Order", {"id": "long"})
     wait_until("the conflict", lambda: "decoded wrongly" in west.findings("problems"))
     east.kill()
     wait_until("the outage", lambda: west.findings("problems").startswith("cannot connect"))

@@ -157,11 +157,11 @@ def registry(east: Cluster, west: Cluster) -> None:
     """Through Confluent's API, into a registry that has used an id."""
     east.describe_as_source(f'[schema_registry]\nurl = "http://{east.address}"')
     east.run("topic create orders")
-    east.register("orders-value", "Order", {"id": "long"})
     west.register("people-value", "Person", {"age": "long"})
+    west.run("mirror start east --allow-id-overlap")
+    east.register("orders-value", "Order", {"id": "long"})
     conflict = "belong to other schemas here"
-    west.says("mirror check east", conflict)
-    west.run("mirror start east")
+    west.says("mirror check east", conflict, 4)
     wait_until("the conflict", lambda: conflict in west.findings("problems"))
     west.says("mirror promote east", conflict, 4)
     assert "Person" in west.run("schema show people-value")

@@ -175,21 +175,25 @@ fn a_topic_of_another_cluster_brings_its_schemas() -> Result<()> {
     store.with(1, |cluster| {
         let cli = cluster.cli();
         assert_eq!(register(&cli, "unrelated")?, 1);
-        let report = done(&cli, &format!("topic restore plain --from {source}"));
+        let restore = format!("topic restore plain --from {source}");
+        run(&cli, &restore).exits(4).says(&["schema id 1", "--allow-id-overlap"]);
+        let report = done(&cli, &format!("{restore} --allow-id-overlap"));
         assert!(report.text().contains("schema id 1, and perhaps"), "{}", report.describe());
         Ok(())
     })
 }
 
 #[test]
-fn a_topic_whose_schema_ids_are_taken_is_restored_with_a_shortfall() -> Result<()> {
+fn a_topic_whose_schema_ids_are_taken_is_restored_only_with_consent() -> Result<()> {
     let store = Store::new()?;
     let restore = format!("topic restore orders --from {}", source_with_orders(&store)?);
     store.with(1, |cluster| {
         let cli = cluster.cli();
         assert_eq!([register(&cli, "one")?, register(&cli, "two")?], [1, 2]);
+        run(&cli, &restore).exits(4).says(&["decoded wrongly"]);
+        run(&cli, "topic describe orders").exits(3);
         for _ in ["the first run", "its repetition"] {
-            let report = run(&cli, &restore);
+            let report = run(&cli, &format!("{restore} --allow-id-overlap"));
             let text = report.exits(PARTIAL).text();
             assert!(
                 text.contains("id 2 belongs to another") && text.contains("schema id 3"),
@@ -208,7 +212,9 @@ fn an_id_that_is_reserved_for_one_source_is_not_imported_from_another() -> Resul
     store.with(1, |cluster| {
         let cli = cluster.cli();
         done(&cli, &format!("topic restore plain --from {first}"));
-        let report = run(&cli, &format!("topic restore orders --from {second} --as other"));
+        let restore = format!("topic restore orders --from {second} --as other");
+        run(&cli, &restore).exits(4).says(&["reserved here"]);
+        let report = run(&cli, &format!("{restore} --allow-id-overlap"));
         assert!(report.exits(PARTIAL).text().contains("id 3 is reserved"), "{}", report.describe());
         done(&cli, "topic delete plain --yes");
         for mode in ["--dry-run", "--yes"] {

@@ -3,6 +3,7 @@
 
 mod adoption;
 mod promotion;
+mod schemas;
 mod start;
 
 use anyhow::Result;
@@ -27,8 +28,10 @@ const TESTS: &[(Kind, &str)] = &[
     (Kind::Stopped, "a_topic_that_the_source_has_replaced"),
     (Kind::GroupUncopyable, "a_group_whose_offsets_are_denied"),
     (Kind::RightMissing, "a_share_group_whose_settings_are_denied"),
-    (Kind::SchemaConflict, "a_schema_id_that_is_taken"),
+    (Kind::SchemaConflict, "a_version_that_both_sides_have_added"),
+    (Kind::TakenSchemaId, "a_schema_id_that_is_taken"),
     (Kind::AmbiguousSchemaId, "a_hidden_schema_whose_id_is_taken"),
+    (Kind::ThreatenedSchemaId, "an_id_that_the_source_assigns_next"),
     (Kind::Unverified, "an_unverified_partition"),
     (Kind::RestrictedWrites, "writes_that_were_restricted"),
     (Kind::DeniedWrites, "the_fence_of_the_first_promotion"),
@@ -45,6 +48,7 @@ fn every_kind_of_blocker_has_a_test() {
     let sources = [
         include_str!("blockers/adoption.rs"),
         include_str!("blockers/promotion.rs"),
+        include_str!("blockers/schemas.rs"),
         include_str!("blockers/start.rs"),
         include_str!("../../interop/mirror.rs"),
     ]

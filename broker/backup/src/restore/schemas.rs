@@ -74,8 +74,8 @@ pub(crate) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
 }
 
 /// Imports the subjects of another cluster's topics. The topics' records can also use any other
-/// schema id of the source. So no registration gets one of the source's ids from now on, and a
-/// warning says if such an id is taken already.
+/// schema id of the source. So no registration gets one of the source's ids from now on, and an
+/// id that is taken already needs the operator's consent.
 pub(super) async fn restore_of_topics(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
@@ -83,6 +83,17 @@ pub(super) async fn restore_of_topics(
     let Some(Backup { state, .. }) = read(restore, AsOf::NEWEST).await? else { return Ok(()) };
     let ids = SourceIds::load(restore).await?;
     let taken = ids.taken(&state).await?;
+    if let Some(SchemaId { context, id, .. }) = taken.keys().next()
+        && !topics.is_empty()
+        && !restore.request.allows_id_overlap
+    {
+        let message = format!(
+            "nothing was restored: the source's schema id {context}{id} is taken or reserved here, so records \
+             could be decoded wrongly; restore into a cluster without schemas, or add --allow-id-overlap if \
+             no record of the topic names a schema"
+        );
+        return Err(Failure::new(ErrorCode::RegistryForbids, message));
+    }
     ids.take_free(&state).await?;
     for reservation in state.configuration().0 {
         let what =

@@ -22,13 +22,10 @@ pub struct Catalog {
     /// The ids whose last version was deleted permanently.
     pub(super) retired: BTreeSet<SchemaId>,
     pub(super) settings: BTreeMap<String, RegistrySettings>,
-    /// The highest id of the versions that ACLs hide from the reader, or 0.
-    pub(super) hidden_max_id: u32,
 }
 
 impl Catalog {
     pub fn add(&mut self, page: CatalogPage) {
-        self.hidden_max_id = page.hidden_max_id.max(self.hidden_max_id);
         for (context, max_id) in page.max_ids {
             self.note_id(context, max_id);
         }

@@ -29,6 +29,13 @@ pub enum Reach {
     Everything,
 }
 
+/// The digests that stand for two clusters in the marks of copied versions.
+#[derive(Clone, Copy, Debug)]
+pub struct Origins {
+    pub here: u64,
+    pub source: u64,
+}
+
 /// What differs between the two registries, and what to do about it.
 #[derive(Debug, Default)]
 pub struct Plan {
@@ -44,10 +51,10 @@ pub struct Plan {
     pub own_versions: Vec<SchemaVersion>,
     /// The scopes that keep other settings than the source has.
     pub own_settings: Vec<String>,
-    /// The lowest id that is taken here, and that the source is about to assign or had for another schema.
+    /// The lowest id that is taken here, and that the source is about to assign.
     pub threatened_id: Option<u32>,
-    /// The ids that are taken here, and that may belong to schemas which the source hides from its user.
-    pub uncompared_ids: BTreeSet<u32>,
+    /// The ids that are taken here, and that the source's records may use for a schema that it does not list.
+    pub unlisted_ids: BTreeSet<u32>,
 }
 
 impl Catalog {
@@ -69,8 +76,9 @@ impl Catalog {
         })
     }
 
-    /// `origin` stands for the source. Repeat it after carrying it out, until nothing is left to do.
-    pub fn plan(&self, source: &Self, origin: u64, reach: impl Fn(&str) -> Reach) -> Plan {
+    /// Repeat it after carrying it out, until nothing is left to do.
+    pub fn plan(&self, source: &Self, origins: Origins, reach: impl Fn(&str) -> Reach) -> Plan {
+        let origin = origins.source;
         let (plan, marks, removals) = Default::default();
         let mut planner = Planner { here: self, source, origin, plan, marks, removals };
         for (key, theirs) in &source.versions {
@@ -100,26 +108,33 @@ impl Catalog {
             let last = block_of(max_id("")).max(max_id(&id.context));
             let is_next = (last.saturating_add(1)..last.saturating_add(HEADROOM)).contains(&id.id);
             let is_shared = id.context.is_empty() || source.max_ids.contains_key(&id.context);
-            let was_other = source.retired.contains(id) && source.identity(id) != self.identity(id);
-            !self.retired.contains(id) && (is_next && is_shared || was_other)
+            !self.retired.contains(id) && is_next && is_shared
         };
         plan.threatened_id = self.identities.keys().find(is_threatened).map(|it| it.id);
-        plan.uncompared_ids = self.uncompared_ids(source, origin);
+        plan.unlisted_ids = self.unlisted_ids(source, origins);
         plan
     }
 
-    /// A schema that was copied before the source hid it still means the same.
-    fn uncompared_ids(&self, source: &Self, origin: u64) -> BTreeSet<u32> {
-        let copies = self.versions.iter().filter(|(_, it)| it.origin == Some(origin));
+    /// Records can name any id that their cluster has assigned or reserved. Its schema may be hidden or
+    /// deleted, or may have stayed behind when the records were imported, restored or mirrored.
+    fn unlisted_ids(&self, source: &Self, origins: Origins) -> BTreeSet<u32> {
+        // A schema that was copied before the source hid or deleted it still means the same.
+        let copies = self.versions.iter().filter(|((subject, _), value)| {
+            value.origin == Some(origins.source) || subject::split(subject).1 == DISPLACED
+        });
         let copied: BTreeSet<_> =
             copies.map(|(key, it)| SchemaId::new(context_of(&key.0), it.id)).collect();
-        let may_be_hidden = |id: &&SchemaId| {
-            id.id <= source.hidden_max_id
-                && source.max_ids.get(&id.context).is_some_and(|max_id| id.id <= *max_id)
-                && !source.identities.contains_key(*id)
-                && !copied.contains(*id)
+        // Then the source has reserved the ids of this cluster, for the records of this cluster.
+        let has_mirrored_here = source.versions.values().any(|it| it.origin == Some(origins.here));
+        let may_differ = |id: &SchemaId| {
+            if let Some(theirs) = source.identity(id) {
+                return source.retired.contains(id) && Some(theirs) != self.identity(id);
+            }
+            let is_reserved = source.max_ids.get(&id.context).is_some_and(|max| id.id <= *max);
+            is_reserved && !copied.contains(id) && !has_mirrored_here
         };
-        self.identities.keys().filter(may_be_hidden).map(|it| it.id).collect()
+        let resolved = self.identities.keys().filter(|id| !self.retired.contains(id));
+        resolved.filter(|id| may_differ(id)).map(|it| it.id).collect()
     }
 
     fn plan_settings(&self, source: &Self, reach: impl Fn(&str) -> Reach, plan: &mut Plan) {

@@ -69,8 +69,12 @@ kinds! {
     RightMissing: Warning, Warning, Blocker;
     /// A schema cannot be copied with its id and version.
     SchemaConflict: Warning, Blocker, Blocker;
+    /// The id of a copied topic's schema means another schema here.
+    TakenSchemaId: Blocker, Blocker, Blocker;
     /// Copied records, such as dead letters, may name a schema id that means another schema here.
-    AmbiguousSchemaId: Warning, Warning, Blocker;
+    AmbiguousSchemaId: Blocker, Warning, Blocker;
+    /// The source's next schemas get ids that are taken here.
+    ThreatenedSchemaId: Blocker, Warning, Warning;
     /// A partition could not be compared with the source after an interruption.
     Unverified: Warning, Warning, Blocker;
     /// A share group of Kafka may run finished jobs again.
@@ -119,6 +123,7 @@ impl Kind {
             Self::OlderRecords => Some(MirrorWaiver::OlderRecords),
             Self::Diverged => Some(MirrorWaiver::DivergedRecords),
             Self::LocalAccess => Some(MirrorWaiver::LocalAccess),
+            Self::AmbiguousSchemaId | Self::ThreatenedSchemaId => Some(MirrorWaiver::SchemaIds),
             _ => None,
         }
     }
@@ -144,6 +149,10 @@ impl Kind {
                 "remove them here with Kafka's `kafka-acls.sh --remove`, or leave that user out of --restore-writes"
             }
             Self::LocalAccess => "repeat the source's changes here, or add --keep-local-access",
+            Self::AmbiguousSchemaId => "if no copied record names them, add --allow-id-overlap",
+            Self::ThreatenedSchemaId => {
+                "use an empty registry, or add --allow-id-overlap if the source will register no schema for the copied topics"
+            }
             _ => return None,
         })
     }

@@ -1,8 +1,8 @@
 //! Decides what the differences between two registries mean.
 //!
-//! Invariant: a schema that would decode the records of a command's topics wrongly is a `SchemaConflict`. Any
-//! topic can hold records of another one, so an id that means, or may mean, another schema here always blocks a
-//! planned promotion.
+//! Invariant: an id that means, may mean or is about to mean another schema here blocks the start of a mirror,
+//! because consumers can read a copy at once. Any topic can hold records of another one, so that holds for all
+//! subjects. The operator can waive it, except for the subjects of the command's topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ pub(super) fn describe(
     let mut findings = Vec::new();
     let (serious, other): (Vec<_>, Vec<_>) =
         plan.id_conflicts.iter().partition(|conflict| matters(&conflict.subject));
-    for (versions, kind) in [(serious, Kind::SchemaConflict), (other, Kind::AmbiguousSchemaId)] {
+    for (versions, kind) in [(serious, Kind::TakenSchemaId), (other, Kind::AmbiguousSchemaId)] {
         let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));
         findings.extend((!versions.is_empty()).then(|| {
             kind.of_mirror(format!(
@@ -41,12 +41,18 @@ pub(super) fn describe(
             ))
         }));
     }
-    findings.extend((!plan.uncompared_ids.is_empty()).then(|| {
+    findings.extend((!plan.unlisted_ids.is_empty()).then(|| {
         Kind::AmbiguousSchemaId.of_mirror(format!(
-            "these schema ids are taken here, and may belong to schemas that the source hides from its \
-             user, so records could be decoded wrongly: {}; grant that user `describe` on the topics that \
-             have schemas, such as the original topic of dead letters, or use an empty registry",
-            some_of(&plan.uncompared_ids)
+            "these schema ids are taken here, and the source's records may use them for schemas that it \
+             hides from its user, has deleted or never got, so records could be decoded wrongly: {}; grant \
+             that user `describe` on the topics that have schemas, or use an empty registry",
+            some_of(&plan.unlisted_ids)
+        ))
+    }));
+    findings.extend(plan.threatened_id.map(|id| {
+        Kind::ThreatenedSchemaId.of_mirror(format!(
+            "schema id {id} is taken here, and the source may assign it next, so its later records could \
+             be decoded wrongly"
         ))
     }));
     let is_serious = |version: &&SchemaVersion| {
@@ -86,13 +92,7 @@ fn only_here(plan: &Plan) -> impl Iterator<Item = String> {
             some_of(plan.own_settings.iter().map(scope))
         )
     });
-    let id = plan.threatened_id.map(|id| {
-        format!(
-            "schema id {id} is taken here, and the source may assign it next or has deleted another \
-             schema with it; its records with that id would be decoded wrongly"
-        )
-    });
-    [versions, settings, id].into_iter().flatten()
+    [versions, settings].into_iter().flatten()
 }
 
 #[cfg(test)]
@@ -109,7 +109,7 @@ mod tests {
             id_conflicts: vec![SchemaVersion::new("orders-value", 1, 1, false)],
             ..Plan::default()
         };
-        assert_eq!(kinds(&ids, true, Reach::Additions), [Kind::SchemaConflict]);
+        assert_eq!(kinds(&ids, true, Reach::Additions), [Kind::TakenSchemaId]);
         assert_eq!(kinds(&ids, false, Reach::Everything), [Kind::AmbiguousSchemaId]);
         let versions = Plan { version_conflicts: ids.id_conflicts, ..Plan::default() };
         assert_eq!(kinds(&versions, true, Reach::Everything), [Kind::SchemaConflict]);

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
 use tidemark_controller::{Image, mirror_facts::FactChange};
-use tidemark_coordinator::registry::{Catalog, Plan, Reach};
+use tidemark_coordinator::registry::{Catalog, Origins, Plan, Reach};
 use tidemark_mirror_core::verdict::{Finding, Kind};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
         AddBasis, CatalogPage, RegistryCall, STATE_SCHEMAS_MAX, SchemaChange, SchemaId,
-        SchemaImport, SchemaVersion, StoreCall,
+        SchemaImport, SchemaVersion, StoreCall, state_digest,
     },
     subject::{self, context_of},
 };
@@ -103,6 +103,8 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
 async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Vec<Finding>, Obstacle> {
     let Memory { source, here, settled, .. } = memory;
     let (mut last, mut refusals) = (None, Refusals::new());
+    let origins =
+        Origins { here: state_digest(&round.mirrors.node.cluster_id), source: round.origin() };
     for _ in 0..PASSES_MAX {
         here.update(round, Side::Here).await?;
         let image = round.mirrors.node.image();
@@ -112,8 +114,7 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Vec<Findin
         {
             return Ok(findings.clone());
         }
-        let mut plan =
-            here.catalog.plan(&source.listing.catalog, round.origin(), reach_in(round, &image));
+        let mut plan = here.catalog.plan(&source.listing.catalog, origins, reach_in(round, &image));
         let is_done = plan.changes.is_empty() && plan.additions.is_empty();
         if is_done || !round.mode.stores() || last == Some(here.revision) {
             refusals.retain(|_, _| !is_done);

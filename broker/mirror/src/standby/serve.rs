@@ -71,7 +71,7 @@ async fn catalog(
     deadline: Instant,
 ) -> Result<StateResponse, Failure> {
     rights::require_read(broker, "")?;
-    let (mut first, mut hidden_max_id) = (None, 0);
+    let mut first = None;
     loop {
         let Some(mut page) = broker.registry.catalog(known.take(), after, deadline).await? else {
             return Ok(StateResponse::Unchanged);
@@ -79,14 +79,10 @@ async fn catalog(
         after = page.entries.last().cloned();
         let is_visible = rights::visibility(broker);
         page.entries.retain(|entry| match entry {
-            CatalogEntry::Version { version, .. } if !is_visible(&version.subject) => {
-                hidden_max_id = version.id.max(hidden_max_id);
-                false
-            }
+            CatalogEntry::Version { version, .. } => is_visible(&version.subject),
             CatalogEntry::Settings { scope, .. } => is_visible(scope),
             _ => true,
         });
-        page.hidden_max_id = hidden_max_id;
         (page.revision, page.max_ids) = first.take().unwrap_or((page.revision, page.max_ids));
         if !page.entries.is_empty() || !page.has_more {
             return Ok(StateResponse::Catalog(page));

@@ -17,7 +17,7 @@ use clap::{Args, Subcommand};
 use tidemark_client::{Admin, AdminError};
 use tidemark_protocol::{
     ErrorCode,
-    messages::{MirrorStatus, MirrorTopic},
+    messages::{MirrorStatus, MirrorTopic, MirrorWaiver},
 };
 
 use crate::{
@@ -30,6 +30,19 @@ use crate::{
 const REQUEST_TIMEOUT: Duration = Duration::from_mins(2);
 /// The pause before a request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+#[derive(Debug, Args)]
+struct IdOverlap {
+    /// Go on although schema ids of the source may mean other schemas here, because no copied record names them
+    #[arg(long)]
+    allow_id_overlap: bool,
+}
+
+impl IdOverlap {
+    fn waiver(&self) -> Option<MirrorWaiver> {
+        self.allow_id_overlap.then_some(MirrorWaiver::SchemaIds)
+    }
+}
 
 #[derive(Debug, Args)]
 pub(crate) struct MirrorArgs {

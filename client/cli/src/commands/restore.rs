@@ -83,9 +83,10 @@ pub(crate) struct ClusterArgs {
 /// A topic that still exists is restored from a consistent cut. --at implies --latest, unless --consistent is
 /// given. The subjects TOPIC-key and TOPIC-value are imported with their ids, if this cluster lacks them.
 ///
-/// Exits with 4 before any change if a group that would get offsets has members.
+/// Exits with 4 before any change if a group that would get offsets has members, or if a schema id of
+/// another cluster is taken here.
 ///
-/// Exits with 7 if the backup lacks a part of the topic, or if its schemas conflict with those here.
+/// Exits with 7 if the backup lacks a part of the topic, or if its schemas cannot be imported.
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
@@ -103,6 +104,10 @@ pub(crate) struct TopicArgs {
     /// The id or the URL of another cluster in the bucket [default: this cluster]
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
+
+    /// Restore although schema ids of that cluster mean other schemas here, because no record names them
+    #[arg(long, requires = "from")]
+    allow_id_overlap: bool,
 
     #[command(flatten)]
     choice: Choice,
@@ -485,6 +490,7 @@ pub(crate) async fn topic(session: &Session, args: TopicArgs) -> Result<Exit, Cl
     // Unless this resumes a restore, the topic is wanted whatever became of an earlier copy.
     restore.request.ignores_receipts = !surveyed.iter().any(|topic| topic.is_restored);
     restore.request.imports_subjects = true;
+    restore.request.allows_id_overlap = args.allow_id_overlap;
     if with_groups.is_some() {
         restore.refuse_running_groups(with_groups).await?;
     }

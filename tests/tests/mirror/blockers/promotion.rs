@@ -11,7 +11,7 @@ use super::{assert_blocked, assert_promotion_blocked, assert_serves, with_orders
 use crate::mirror::{all, await_last, await_problem, committed, may_write, status, with_pair};
 
 /// Makes a source enforce ACLs. Both its operator and the mirror connect without a login.
-fn enforce(cli: &Cli) {
+pub(super) fn enforce(cli: &Cli) {
     let on_topics =
         ["read", "write", "alter-configs", "describe-configs"].map(|it| format!("{it} topic *"));
     let on_groups = ["read", "alter-configs", "describe-configs"].map(|it| format!("{it} group *"));
@@ -21,7 +21,7 @@ fn enforce(cli: &Cli) {
     done(cli, "cluster enforce-access --anyway --yes");
 }
 
-fn change_acl(cli: &Cli, verb: &str, acl: &str) {
+pub(super) fn change_acl(cli: &Cli, verb: &str, acl: &str) {
     cli.done(&["user", verb, "ANONYMOUS", "--allow", acl]);
 }
 
@@ -128,60 +128,6 @@ fn a_topic_that_the_source_has_replaced() -> Result<()> {
             &["orders: the source has replaced it", "--force --topics"],
         );
         done(&new, "mirror promote east --force --topics orders --yes");
-        done(&new, "mirror promote east");
-        assert_serves(&new, &records(0..10), &[]);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_schema_id_that_is_taken() -> Result<()> {
-    with_orders(|east, west| {
-        let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
-        for (cli, subject, name) in
-            [(&old, "orders-value", "Order"), (&new, "people-value", "Person")]
-        {
-            let file = dir.path().join(format!("{name}.avsc"));
-            std::fs::write(
-                &file,
-                format!(r#"{{"type": "record", "name": "{name}", "fields": []}}"#),
-            )?;
-            done(cli, &format!("schema register {subject} {}", file.display()));
-        }
-        done(&new, "mirror start east");
-        assert_promotion_blocked(&new, "east", &["decoded wrongly", "schema import URL --context"]);
-        done(&new, &format!("schema import http://{} --context east", east.bootstrap()[0]));
-        done(&new, "mirror promote east");
-        assert!(done(&new, "schema show people-value").text().contains("Person"));
-        assert_serves(&new, &records(0..10), &[]);
-        Ok(())
-    })
-}
-
-#[test]
-fn a_hidden_schema_whose_id_is_taken() -> Result<()> {
-    with_orders(|east, west| {
-        let (old, new) = (east.cli(), west.cli());
-        for (cli, subject, schema) in
-            [(&old, "prices-value", r#""long""#), (&new, "people-value", r#""string""#)]
-        {
-            let register = ["schema", "register", subject, "-", "--type", "avro"];
-            cli.pipe(&register, schema.as_bytes()).exits(0);
-        }
-        enforce(&old);
-        change_acl(&old, "grant", "all topic orders");
-        for operation in ["read", "write", "alter-configs", "describe-configs"] {
-            change_acl(&old, "revoke", &format!("{operation} topic *"));
-        }
-        let started = done(&new, "mirror start east --topics orders --allow-open").describe();
-        assert!(
-            started.contains("hides from its user") && !started.contains("prices"),
-            "{started}"
-        );
-        assert_promotion_blocked(&new, "east", &["hides from its user", "`describe`"]);
-        change_acl(&old, "grant", "describe topic prices");
-        assert_promotion_blocked(&new, "east", &["prices-value", "schema import URL --context"]);
-        done(&new, &format!("schema import http://{} --context east", east.bootstrap()[0]));
         done(&new, "mirror promote east");
         assert_serves(&new, &records(0..10), &[]);
         Ok(())

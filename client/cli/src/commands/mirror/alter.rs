@@ -4,7 +4,7 @@ use clap::{ArgGroup, Args, ValueEnum};
 use tidemark_client::Admin;
 use tidemark_protocol::messages::{MirrorAction, MirrorConfig, MirrorWaiver};
 
-use super::{find, start::Checked};
+use super::{IdOverlap, find, start::Checked};
 use crate::{
     exit::{CliError, Exit},
     format::quantity,
@@ -52,6 +52,9 @@ pub(crate) struct AlterArgs {
     /// Options to reset to their defaults
     #[arg(long, value_name = "OPTION", value_delimiter = ',', group = "change")]
     unset: Vec<Unset>,
+
+    #[command(flatten)]
+    overlap: IdOverlap,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -98,9 +101,9 @@ pub(super) async fn run(
 ) -> Result<Exit, CliError> {
     let mirror = find(admin, &args.name).await?;
     let mut config = mirror.config;
+    let mut waivers = vec![MirrorWaiver::DroppedOptions];
+    waivers.extend(args.overlap.waiver());
     args.apply(&mut config);
     let action = MirrorAction::Start { config, adopt: false };
-    let checked =
-        Checked::ask(admin, &mirror.name, action, &[MirrorWaiver::DroppedOptions]).await?;
-    checked.print(session)
+    Checked::ask(admin, &mirror.name, action, &waivers).await?.print(session)
 }

@@ -14,7 +14,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    RETRY_PAUSE, choose, explain, find, look_up, may_pass,
+    IdOverlap, RETRY_PAUSE, choose, explain, find, look_up, may_pass,
     status::{Topic, lags},
     verdict::Verdict,
 };
@@ -67,6 +67,9 @@ pub(crate) struct PromoteArgs {
 
     #[command(flatten)]
     access: AccessChoices,
+
+    #[command(flatten)]
+    overlap: IdOverlap,
 
     #[command(flatten)]
     consent: Consent,
@@ -344,7 +347,8 @@ pub(super) async fn run(
     let mirror = find(admin, &args.name).await?;
     choose(mirror.clone(), &args.topics)?;
     let mut options = args.access.options();
-    let waivers = args.access.waivers();
+    let mut waivers = args.access.waivers();
+    waivers.extend(args.overlap.waiver());
     (options.topics, options.force) = (args.topics.clone(), args.force);
     if args.force {
         // Nothing may block a forced promotion, so naming no user counts as a choice.

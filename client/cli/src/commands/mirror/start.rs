@@ -11,7 +11,7 @@ use tidemark_client::Admin;
 use tidemark_protocol::messages::{MirrorAction, MirrorConfig, MirrorWaiver, OlderRecords};
 
 use super::{
-    explain,
+    IdOverlap, explain,
     older::{self, Saved},
     verdict::Verdict,
 };
@@ -110,6 +110,9 @@ pub(super) struct Mirror {
     /// Copy a secured source although this cluster enforces no ACLs, so that everybody can read the copies
     #[arg(long)]
     allow_open: bool,
+
+    #[command(flatten)]
+    overlap: IdOverlap,
 }
 
 #[derive(Serialize)]
@@ -191,7 +194,8 @@ impl Mirror {
     }
 
     pub(super) fn waivers(&self) -> Vec<MirrorWaiver> {
-        self.allow_open.then_some(MirrorWaiver::OpenCluster).into_iter().collect()
+        let open = self.allow_open.then_some(MirrorWaiver::OpenCluster);
+        open.into_iter().chain(self.overlap.waiver()).collect()
     }
 }
 

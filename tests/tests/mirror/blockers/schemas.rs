@@ -1,0 +1,125 @@
+//! The conflicts between two registries that block a mirror.
+
+use anyhow::Result;
+use tidemark_tests::{
+    cli::Cli,
+    cluster::Cluster,
+    rigs::bucket::{done, records},
+    wait::eventually,
+};
+
+use super::{
+    assert_blocked, assert_promotion_blocked, assert_serves,
+    promotion::{change_acl, enforce},
+    with_orders,
+};
+
+/// Registers an Avro schema of a primitive type.
+fn register(cli: &Cli, subject: &str, primitive: &str) {
+    let schema = format!("{primitive:?}");
+    cli.pipe(&["schema", "register", subject, "-", "--type", "avro"], schema.as_bytes()).exits(0);
+}
+
+fn import_into_context(cli: &Cli, source: &Cluster) {
+    done(cli, &format!("schema import http://{} --context east", source.bootstrap()[0]));
+}
+
+#[test]
+fn a_schema_id_that_is_taken() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        register(&old, "orders-value", "long");
+        register(&new, "people-value", "string");
+        for command in ["check east", "start east", "start east --allow-id-overlap"] {
+            let words = ["decoded wrongly", "schema import URL --context"];
+            assert_blocked(&new, &format!("mirror {command}"), &words);
+        }
+        new.run(&["topic", "describe", "orders"]).exits(3);
+        import_into_context(&new, east);
+        done(&new, "mirror start east");
+        done(&new, "mirror promote east");
+        assert!(done(&new, "schema show people-value").text().contains("string"));
+        assert_serves(&new, &records(0..10), &[]);
+        Ok(())
+    })
+}
+
+#[test]
+fn an_id_that_the_source_assigns_next() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        register(&new, "people-value", "string");
+        assert_blocked(&new, "mirror start east", &["may assign it next", "--allow-id-overlap"]);
+        done(&new, "mirror start east --allow-id-overlap");
+        done(&new, "mirror alter east --throttle 1GiB --allow-id-overlap");
+        register(&old, "orders-value", "long");
+        assert_promotion_blocked(&new, "east", &["orders-value", "decoded wrongly"]);
+        import_into_context(&new, east);
+        done(&new, "mirror promote east");
+        assert_serves(&new, &records(0..10), &[]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_hidden_schema_whose_id_is_taken() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        register(&old, "prices-value", "long");
+        register(&new, "people-value", "string");
+        enforce(&old);
+        change_acl(&old, "grant", "all topic orders");
+        for operation in ["read", "write", "alter-configs", "describe-configs"] {
+            change_acl(&old, "revoke", &format!("{operation} topic *"));
+        }
+        let start = "mirror start east --topics orders --allow-open";
+        assert_blocked(&new, start, &["hides from its user", "--allow-id-overlap"]);
+        let started = done(&new, &format!("{start} --allow-id-overlap")).describe();
+        assert!(!started.contains("prices"), "{started}");
+        assert_promotion_blocked(&new, "east", &["hides from its user", "`describe`"]);
+        change_acl(&old, "grant", "describe topic prices");
+        assert_promotion_blocked(&new, "east", &["prices-value", "schema import URL --context"]);
+        import_into_context(&new, east);
+        done(&new, "mirror promote east");
+        assert_serves(&new, &records(0..10), &[]);
+        Ok(())
+    })
+}
+
+/// `topic import` reserves the ids of records whose schemas it cannot carry, as this file does.
+#[test]
+fn an_id_that_the_source_has_only_reserved() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
+        let file = dir.path().join("schemas.json");
+        let ids = r#"{"format":"tidemark/schemas/1","max_ids":{"":1},"settings":{},"versions":[]}"#;
+        std::fs::write(&file, ids)?;
+        done(&old, &format!("schema import {}", file.display()));
+        register(&new, "people-value", "string");
+        assert_blocked(&new, "mirror start east", &["never got", "--allow-id-overlap"]);
+        done(&new, "mirror start east --allow-id-overlap");
+        assert_promotion_blocked(&new, "east", &["never got", "--allow-id-overlap"]);
+        done(&new, "mirror promote east --allow-id-overlap");
+        assert_serves(&new, &records(0..10), &[]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_version_that_both_sides_have_added() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        done(&new, "mirror start east");
+        register(&new, "orders-value", "string");
+        register(&old, "orders-value", "long");
+        assert_promotion_blocked(&new, "east", &["other schemas here than", "--permanent"]);
+        done(&new, "schema delete orders-value --version 1 --yes");
+        done(&new, "schema delete orders-value --version 1 --permanent --yes");
+        eventually("the source's version", || {
+            Ok(new.run(&["schema", "show", "orders-value"]).describe().contains("long"))
+        })?;
+        done(&new, "mirror promote east");
+        assert_serves(&new, &records(0..10), &[]);
+        Ok(())
+    })
+}
