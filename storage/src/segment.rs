@@ -92,6 +92,9 @@ pub(crate) struct Segment<D: Disk> {
     /// The running checksum of an empty segment.
     pub salt: u32,
     file: ArcSwapOption<OpenFile<D>>,
+    /// The file that was closed while a reader or a flush still held it. A file must have only one handle,
+    /// because a read through another one would bring back pages that this one counts as verified.
+    lingering: Mutex<Weak<OpenFile<D>>>,
     used: AtomicBool,
     /// The segment has unflushed data, so its file must stay open.
     pinned: AtomicBool,
@@ -165,6 +168,7 @@ impl<D: Disk> Segment<D> {
             sealed: OnceLock::new(),
             salt: at.salt,
             file: ArcSwapOption::empty(),
+            lingering: Mutex::default(),
             used: AtomicBool::new(true),
             pinned: AtomicBool::new(false),
             retired: AtomicBool::new(false),
@@ -239,6 +243,15 @@ impl<D: Disk> Segment<D> {
     /// The file. Opens it if necessary.
     pub(crate) fn file(self: &Arc<Self>) -> Result<Arc<OpenFile<D>>, DiskError> {
         if let Some(file) = self.open_file() {
+            return Ok(file);
+        }
+        let mut lingering = self.lingering.lock().unwrap_or_else(PoisonError::into_inner);
+        // Another thread may have opened it meanwhile.
+        if let Some(file) = self.open_file() {
+            return Ok(file);
+        }
+        if let Some(file) = std::mem::take(&mut *lingering).upgrade() {
+            self.adopt(Arc::clone(&file));
             return Ok(file);
         }
         let file = self.files.disk().open(&self.path, self.capacity_bytes)?;
@@ -485,7 +498,11 @@ impl<D: Disk> Closable for Segment<D> {
         if self.used.swap(false, Ordering::Relaxed) || self.pinned.load(Ordering::Acquire) {
             return self.file.load().is_none();
         }
-        self.file.store(None);
+        // The lock is held while the file is opened, which closes idle ones.
+        let Ok(mut lingering) = self.lingering.try_lock() else { return false };
+        if let Some(file) = self.file.swap(None).filter(|file| Arc::strong_count(file) > 1) {
+            *lingering = Arc::downgrade(&file);
+        }
         self.older.replace(None);
         true
     }
@@ -504,6 +521,30 @@ impl<D: Disk> Evictable for Segment<D> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::SimDisk;
+
+    #[test]
+    fn a_file_that_is_still_held_is_not_opened_a_second_time() {
+        let (disk, dir) = (SimDisk::new(1), Path::new("/"));
+        drop(disk.create(&log_path(dir, 0), 4096, 4096).unwrap());
+        let files = SegmentFiles::new(disk, 10);
+        let start = SegmentStart {
+            recent_from: first_entry(0, 0),
+            end: 0,
+            max_timestamp: 0,
+            salt: 0,
+            capacity_bytes: 4096,
+        };
+        let segment = Arc::new(Segment::new(&files, dir, 0, start));
+        let held = segment.file().unwrap();
+        while !segment.close_if_idle() {}
+        assert!(segment.open_file().is_none());
+        assert!(Arc::ptr_eq(&held, &segment.file().unwrap()));
+
+        drop(held);
+        while !segment.close_if_idle() {}
+        assert_eq!(files.open_count(), 0);
+    }
 
     #[test]
     fn the_difference_of_two_checksums_can_be_traced_back() {
