@@ -32,7 +32,8 @@ impl Plan {
             self.state = bucket.manifest_numbered(dir, replaced.number).await?;
         }
         let state = &mut self.state;
-        if state.number < manifest || state.end < end {
+        // Once that manifest has expired, a shorter one is no damage: copying may have been turned off since.
+        if state.number < manifest || state.end < end && !is_forgotten {
             let name = layout::numbered(&layout::manifests(dir), manifest);
             self.damage.get_or_insert(BucketError::missing(&name));
         }

@@ -228,3 +228,18 @@ async fn a_position_whose_manifest_is_forgotten_is_reported_whatever_the_clocks_
     writer.commit(next).await.unwrap();
     assert!(is_reported().await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cut_from_before_an_emptied_backup_has_expired_and_is_not_damaged() {
+    let (bucket, _) = bucket();
+    let mut writer = lead(&bucket, DIR, 1).await;
+    append_marked(&bucket, &mut writer, 2, 0).await;
+    let (cut, position) = cut_of(&writer, 0, 6);
+    let start = Start::Cut(&cut, Some(&position));
+    let mut next = Manifest::clone(writer.manifest());
+    next.start_over(0, Moment::new(writer.now_ms(), 1));
+    next.expire_history(&bucket, DIR, Moment::new(i64::MAX, 1)).await.unwrap();
+    writer.commit(next).await.unwrap();
+    let plan = planned(&bucket, |it| (it.start, it.end) = (start, End::Cut)).await;
+    assert_eq!((plan.history_ms.is_some(), plan.damage), (true, None));
+}
