@@ -87,7 +87,8 @@ async fn is_recorded(context: Context<'_>) -> Result<bool, BucketError> {
     let read = move || disk.read_file(&path, FILE_BYTES_MAX);
     match node.tasks.blocking().run("bucket-marker", read).await {
         Some(Ok(stored)) => Ok(stored.is_some_and(|it| !names_another(&it, &content(context)))),
-        Some(Err(error)) => Err(BucketError::Config(error.to_string())),
+        // Like a corrupt file, it may belong to this backup.
+        Some(Err(_unreadable)) => Ok(true),
         None => Err(BucketError::Config("the node is stopping".to_owned())),
     }
 }
