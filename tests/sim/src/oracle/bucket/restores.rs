@@ -178,8 +178,9 @@ impl Tiers {
         (id, offsets): (TopicPartition, &Range<Offset>),
         (entries, objects): (&[Entry], &Objects),
     ) -> Verdict {
-        let archive = self.known(model, id, model.committed_end(id)).filter(|it| it.is_compacted);
-        let Some(archive) = archive else { return Ok(()) };
+        // Coordinators go on writing in the epilogue, which the archives lack.
+        let archive = self.known(model, id, offsets.end.max(model.committed_end(id)));
+        let Some(archive) = archive.filter(|it| it.is_compacted) else { return Ok(()) };
         let mut records = Vec::new();
         for entry in entries {
             records.extend(stored(entry, objects, &entry.aborted)?);

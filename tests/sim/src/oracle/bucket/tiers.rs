@@ -376,17 +376,23 @@ impl Tiers {
         Ok(end)
     }
 
-    /// Checks the records of a partition that was restored from `id`.
+    /// Checks the records of a partition that was restored from `id`. Without `has_every_key`, the restore has
+    /// reported that compaction may have removed some.
     pub fn restored(
         &self,
         model: &Model,
         (id, offsets): (TopicPartition, &Range<Offset>),
         (records, gaps): (&[Record], &[Range<Offset>]),
+        has_every_key: bool,
     ) -> Verdict {
         let Some(archive) = self.known(model, id, offsets.end.max(model.committed_end(id))) else {
             return Ok(());
         };
-        let stale = || archive.stale_key(offsets, records.iter()).filter(|_| archive.is_compacted);
+        let stale = || {
+            archive
+                .stale_key(offsets, records.iter())
+                .filter(|_| archive.is_compacted && has_every_key)
+        };
         let wrong = archive.difference((offsets, gaps), Isolation::ReadCommitted, records);
         let wrong = wrong.or_else(stale);
         wrong.map_or(Ok(()), |text| Err(violation("B12", format!("{offsets:?} of {id}: {text}"))))

@@ -33,6 +33,7 @@ impl World {
                 markers: 0,
                 gaps: Vec::new(),
                 is_beyond_history: false,
+                is_expired_cut: false,
             })?;
         }
         self.core.figures.check("backups after a forced recovery");

@@ -54,6 +54,8 @@ pub(super) struct Restored {
     pub(super) gaps: Vec<Range<Offset>>,
     /// The partition is compacted, and the restore reports that its state of that time is gone.
     pub(super) is_beyond_history: bool,
+    /// It ends at a cut whose state the backup no longer has. B25 checks that this is reported.
+    pub(super) is_expired_cut: bool,
 }
 
 impl World {
@@ -305,7 +307,9 @@ impl World {
         let is_beyond_history =
             topic.is_some_and(|it| it.config.cleanup_policy.compact) && plan.history_ms.is_some();
         let gaps = gaps(&backup.entries(&plan)?);
-        Ok(Restored { source: from, id, offsets, markers, gaps, is_beyond_history })
+        let is_expired_cut =
+            plan.is_at_cut && plan.history_ms.is_some() && backup.restored.at_ms().is_some();
+        Ok(Restored { source: from, id, offsets, markers, gaps, is_beyond_history, is_expired_cut })
     }
 
     pub(super) fn has_retention(&mut self, id: TopicPartition) -> bool {
@@ -363,7 +367,7 @@ impl World {
         let offsets = start.min(source_end)..source_end;
         backup
             .tiers
-            .restored(model, (source, &offsets), (&records, &gaps))
+            .restored(model, (source, &offsets), (&records, &gaps), !restored.is_expired_cut)
             .map_err(RunError::Safety)
     }
 

@@ -51,6 +51,11 @@ impl World {
                 require(!plan.is_approximate || !findings.is_empty(), "B25", || {
                     format!("{id} as of {at_ms} is approximate, and that is no shortfall")
                 })?;
+                require(plan.history_ms.is_none() || !findings.is_empty(), "B25", || {
+                    format!(
+                        "the history of {id} as of {at_ms} has expired, and that is no shortfall"
+                    )
+                })?;
                 let end = backup.early_end(source, id)?.unwrap_or(source.copied_end(id));
                 core.figures.check("surveyed partitions");
                 let times = (at_ms, backup.allowed_us());

@@ -299,7 +299,7 @@ impl Consumer {
             if let Err(error) = batch.verify_crc() {
                 return Err(violation(
                     "S25",
-                    format!("{partition}: a corrupt batch was served: {error}"),
+                    format!("{partition}: a corrupt batch was served: {error}; {:?}", batch.header),
                 ));
             }
             let header = &batch.header;

@@ -60,6 +60,8 @@ pub struct Application {
 struct Asked {
     correlation: Correlation,
     sent_us: Micros,
+    /// The connection that this request greets, if it asks for the API versions.
+    greets: Option<ConnectionId>,
 }
 
 #[derive(Debug)]
@@ -326,11 +328,9 @@ impl StreamsMember {
         else {
             return self.refresh_and_retry(io);
         };
-        self.asked = Some(Asked { correlation, sent_us: io.core.now_us() });
-        if !is_greeted {
-            // It counts once the response has arrived: until then, nothing else is asked.
-            self.greeted = self.connection();
-        } else if !self.is_done && io.core.chance(if is_risky { 300 } else { 20 }) {
+        let greets = self.connection().filter(|_| !is_greeted);
+        self.asked = Some(Asked { correlation, sent_us: io.core.now_us(), greets });
+        if is_greeted && !self.is_done && io.core.chance(if is_risky { 300 } else { 20 }) {
             io.core.figures.fault("heartbeats of Streams members overtaken");
             self.overtaken
                 .extend(self.greeted.filter(|_| has_report).map(|id| (id, self.running.clone())));
@@ -388,7 +388,10 @@ impl StreamsMember {
             Reply::Response(Response::StreamsHeartbeat(response)) => {
                 return self.on_heartbeat_response(response, asked.sent_us, io);
             }
-            Reply::Response(_) => return,
+            Reply::Response(_) => {
+                self.greeted = asked.greets;
+                return;
+            }
             Reply::Refused(failure) => Some(failure.code),
             Reply::Lost => None,
         };
