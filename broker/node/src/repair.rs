@@ -125,9 +125,10 @@ async fn attempt<'a>(
             let may_truncate = may_discard_diverged(node, view).await?;
             fall_back(node, view, others, may_truncate).await?
         }
-        Obstacle::NoCopy { .. } | Obstacle::AwaitsCompaction(_) | Obstacle::Local(_) => {
-            fall_back(node, view, others, true).await?
-        }
+        Obstacle::NoCopy { .. }
+        | Obstacle::AwaitsCompaction(_)
+        | Obstacle::AwaitsOutcome(_)
+        | Obstacle::Local(_) => fall_back(node, view, others, true).await?,
     };
     match obstacle {
         Obstacle::NoCopy { offsets, reasons } if !will_truncate => {
@@ -141,6 +142,15 @@ async fn attempt<'a>(
             view.problems.clear(ProblemKind::NoIntactCopy);
             let partition = view.name();
             tracing::info!(%partition, broker, "the repair waits until that broker has compacted its copy");
+        }
+        Obstacle::AwaitsOutcome(broker) if !will_truncate => {
+            view.problems.clear(ProblemKind::NoIntactCopy);
+            tracing::warn!(
+                partition = %view.name(),
+                broker,
+                "the repair waits until that broker can tell whether a transaction was aborted: it must catch \
+                 up, be repaired itself, and run 0.6.0 or later"
+            );
         }
         _ => view.problems.clear(ProblemKind::NoIntactCopy),
     }

@@ -37,6 +37,8 @@ pub(super) enum Obstacle {
     NoCopy { offsets: Range<Offset>, reasons: Vec<String> },
     /// This broker has an intact copy, and has been asked to compact it as far as this replica has.
     AwaitsCompaction(BrokerId),
+    /// This broker has an intact copy, but cannot tell yet whether its transaction was aborted.
+    AwaitsOutcome(BrokerId),
     /// The leader has deleted the offsets. The follower does too when it fetches.
     Superseded,
     /// The leader has other records at the offsets, or none.
@@ -243,6 +245,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
         wanted: Range<Offset>,
     ) -> Result<(RepairJob, Result<(), Stop>), Failure> {
         let (mut reasons, mut is_compacted_further, mut compacting) = (Vec::new(), false, None);
+        let mut undecided = None;
         for (broker, is_electable) in self.sources.clone() {
             let (response, bytes) = match self.read(broker, is_electable, wanted.clone()).await {
                 Ok(Ok(read)) => read,
@@ -258,10 +261,7 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
             let source = Source { response: &response, is_electable };
             let Some(bytes) = without_forgotten(&bytes, source, &known, self.node.clock.wall_ms())
             else {
-                reasons.push(format!(
-                    "broker {broker}: it cannot tell whether their transaction was aborted until it has \
-                     caught up, is repaired, and runs 0.6.0 or later"
-                ));
+                undecided = Some(Obstacle::AwaitsOutcome(broker));
                 continue;
             };
             let theirs = CompactionState::new(response.cleaned_end, response.removals_end);
@@ -297,7 +297,8 @@ impl<'a, 'n> SegmentRepair<'a, 'n> {
                 None => {}
             }
         }
-        let obstacle = compacting.unwrap_or(Obstacle::NoCopy { offsets: wanted, reasons });
+        let obstacle =
+            compacting.or(undecided).unwrap_or(Obstacle::NoCopy { offsets: wanted, reasons });
         Ok((job, Err(if is_compacted_further { Stop::CompactedFurther } else { obstacle.into() })))
     }
 
