@@ -130,7 +130,9 @@ fn the_backup_of_a_single_partition_without_a_leader_is_unknown() -> Result<()> 
         cli.done(&delete).says_nothing();
         let leader = cluster.await_leader("orders", 0, None)?;
         cluster.kill(leader)?;
-        cli.done(&delete).says(&["not known to have caught up"]);
+        let preview = cli.done(&delete);
+        preview.says(&["not known to have caught up"]);
+        assert!(preview.text().contains("unknown"), "{}", preview.describe());
         let status = cli.run(&["bucket", "status", "-o", "json"]).json();
         assert!(status["recovery_point_ms"].is_null(), "{status}");
         Ok(())

@@ -74,6 +74,8 @@ struct DeletedTopic {
     partitions: usize,
     records: u64,
     size_bytes: u64,
+    /// The partitions that no replica has described. `records` and `size_bytes` leave them out.
+    uncounted_partitions: usize,
     deleted: bool,
     /// Whether it may have been deleted although no response has said so.
     is_unknown: bool,
@@ -100,8 +102,8 @@ impl Report for Deleted {
             rows.push(vec![
                 topic.name.clone(),
                 topic.partitions.to_string(),
-                quantity::count(topic.records),
-                quantity::bytes(topic.size_bytes),
+                topic.if_counted(quantity::count(topic.records)),
+                topic.if_counted(quantity::bytes(topic.size_bytes)),
                 status.to_owned(),
             ]);
         }
@@ -129,13 +131,22 @@ impl DeletedTopic {
             partitions: topic.partitions.len(),
             records: topic.record_count(),
             size_bytes: topic.size_bytes() + topic.offloaded_bytes(),
+            uncounted_partitions: topic.partitions.len() - topic.extents().count(),
             deleted: false,
             is_unknown: false,
             backup_problem: None,
         }
     }
 
+    fn if_counted(&self, amount: String) -> String {
+        if self.uncounted_partitions == 0 { amount } else { "unknown".to_owned() }
+    }
+
     fn loss(&self) -> String {
+        if self.uncounted_partitions > 0 {
+            let partitions = quantity::counted(self.partitions as u64, "partition");
+            return format!("{}: an unknown number of records in {partitions}", self.name);
+        }
         format!(
             "{}: {} in {}, {}",
             self.name,
