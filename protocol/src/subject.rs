@@ -1,6 +1,7 @@
 //! Names of schema subjects. `:.staging:orders-value` is the subject `orders-value` in the context
 //! `:.staging:`, a separate space of ids. The default context is the empty string.
 
+pub mod claim;
 pub mod transfer;
 
 use crate::{ErrorCode, Failure};

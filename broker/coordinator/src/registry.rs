@@ -6,6 +6,7 @@
 
 mod add;
 mod catalog;
+mod claims;
 mod delete;
 mod export;
 mod follow;
@@ -25,7 +26,8 @@ use tidemark_protocol::{
 use self::{add::Addition, record::Change};
 pub use self::{
     catalog::Catalog,
-    plan::{Origins, Plan, Reach},
+    claims::Origins,
+    plan::{Plan, Reach},
     read::unknown_schema,
     state::RegistryState,
 };

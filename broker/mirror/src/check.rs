@@ -128,6 +128,14 @@ pub(crate) async fn check(
         // In a migration, users and ACLs are meant to be created here.
         request.waivers.push(MirrorWaiver::LocalAccess);
     }
+    let stored = image.mirror(request.name).map(|mirror| &mirror.config);
+    let config = &request.config;
+    if !request.adopts
+        && stored.is_some_and(|it| (&it.topics, &it.exclude) == (&config.topics, &config.exclude))
+    {
+        // These topics are being copied already.
+        request.waivers.push(MirrorWaiver::SchemaIds);
+    }
     let findings = crate::source::warnings(node, &request.config.source).await;
     let findings = findings.into_iter().map(|text| Kind::Caveat.of_mirror(text)).collect();
     let (topics, partitions, response, catalog, unkept, continued) = Default::default();

@@ -32,7 +32,8 @@ use tidemark_mirror_core::{
 use tidemark_node::inventory::State;
 use tidemark_protocol::{
     ErrorCode, Failure,
-    messages::{GroupQueues, MirrorConfig, StateRequest, StateResponse, state_digest},
+    messages::{GroupQueues, MirrorConfig, StateRequest, StateResponse},
+    subject::claim::origin_of,
 };
 use tokio::{sync::Mutex, time::Instant};
 
@@ -205,7 +206,7 @@ impl<'a> Round<'a> {
 
     /// A digest that identifies the source in the state that is copied from it.
     fn origin(&self) -> u64 {
-        state_digest(&self.client.cluster.id)
+        origin_of(&self.client.cluster.id)
     }
 
     fn warn(&mut self, text: impl Into<String>) {

@@ -294,3 +294,21 @@ fn a_subject_that_was_deleted_after_its_topic_returns_or_is_a_shortfall() -> Res
         Ok(())
     })
 }
+
+#[test]
+fn the_ids_that_a_restored_topic_lacks_are_claimed_in_the_next_restore() -> Result<()> {
+    let store = Store::new()?;
+    let first = source_with_orders(&store)?;
+    let second = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, &format!("topic restore plain --from {first}"));
+        sync(&cli);
+        cluster_id(&cli)
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        register(&cli, "unrelated")?;
+        run(&cli, &format!("topic restore plain --from {second}")).exits(4).says(&["schema id 1"]);
+        Ok(())
+    })
+}

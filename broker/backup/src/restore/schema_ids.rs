@@ -6,16 +6,18 @@
 
 use std::collections::BTreeMap;
 
-use tidemark_coordinator::registry::{RegistryState, id_blocks::LostIds};
+use tidemark_coordinator::registry::{Catalog, Origins, RegistryState, id_blocks::LostIds};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{RegistryCall, SchemaId, SchemaKey},
+    subject::claim::origin_of,
 };
+use tokio::time::Instant;
 
 use super::{
     Restore,
     receipts::Items,
-    schemas::{Backup, call},
+    schemas::{Backup, CALL_TIMEOUT, call},
 };
 
 const PART: &str = "schema-ids";
@@ -54,7 +56,9 @@ impl<'a> SourceIds<'a> {
         source: &RegistryState,
     ) -> Result<BTreeMap<SchemaId, Taken>, Failure> {
         let used: Vec<_> = source.guids().filter(|(id, _)| !self.is_free(id)).collect();
-        let mut taken = BTreeMap::new();
+        let (catalog, origins) = (catalog(self.restore).await?, origins(self.restore));
+        let unlisted = catalog.unlisted_ids(&source.into(), origins).into_iter();
+        let mut taken: BTreeMap<_, _> = unlisted.map(|id| (id, Taken::OtherSchema)).collect();
         for (id, guid) in used {
             let lookup =
                 RegistryCall::Schema { key: SchemaKey::Id(id.id), subject: id.context.clone() };
@@ -65,7 +69,9 @@ impl<'a> SourceIds<'a> {
             let why = if let Some(found) = found {
                 (found.guid != guid).then_some(Taken::OtherSchema)
             } else {
-                let is_own = self.items.was_restored(ALL) || self.items.was_restored(&item(id));
+                let is_own = self.items.was_restored(ALL)
+                    || self.items.was_restored(&item(id))
+                    || catalog.is_claimed_only_by(id, origins.source);
                 (!is_own).then_some(Taken::Reserved)
             };
             taken.extend(why.map(|why| (id.clone(), why)));
@@ -129,6 +135,36 @@ impl<'a> SourceIds<'a> {
              source {why}; restore into a cluster without schemas, and import others afterwards"
         );
         Err(Failure::new(ErrorCode::RegistryForbids, message))
+    }
+}
+
+/// Claims the ids of the source that have got no schema here.
+pub(super) async fn claim_missing(
+    restore: &Restore<'_>,
+    source: &RegistryState,
+) -> Result<(), Failure> {
+    for claim in catalog(restore).await?.missing_claims(&source.into(), origins(restore)) {
+        call(restore, claim.reservation()).await?;
+    }
+    Ok(())
+}
+
+fn origins(restore: &Restore<'_>) -> Origins {
+    Origins { here: origin_of(&restore.broker.cluster_id), source: origin_of(restore.cluster_id) }
+}
+
+/// The listing of this cluster's registry.
+async fn catalog(restore: &Restore<'_>) -> Result<Catalog, Failure> {
+    let (mut catalog, mut after) = (Catalog::default(), None);
+    loop {
+        let deadline = Instant::now() + CALL_TIMEOUT;
+        let page =
+            restore.broker.registry.catalog(None, after, deadline).await?.unwrap_or_default();
+        after = page.entries.last().filter(|_| page.has_more).cloned();
+        catalog.add(page);
+        if after.is_none() {
+            return Ok(catalog);
+        }
     }
 }
 

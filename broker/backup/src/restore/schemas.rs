@@ -1,6 +1,10 @@
 //! Restores the schema registry, by reading the backup of its topic and importing what that holds.
 
-use std::{collections::BTreeSet, ops::Range, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    time::Duration,
+};
 
 use futures_util::future::try_join_all;
 use tidemark_bucket::{CatalogTopic, Object, consistent::ConsistentCut};
@@ -19,7 +23,7 @@ use super::{
     internal::{AsOf, Reader},
     plan::Basis,
     receipts::Items,
-    schema_ids::{SourceIds, Taken},
+    schema_ids::{SourceIds, Taken, claim_missing},
     topics::restored_as,
     verdict::Internal,
 };
@@ -27,7 +31,7 @@ use super::{
 /// The number of versions that are imported concurrently. It is so small that `try_join_all` polls
 /// them in a fixed order, which keeps a simulated run repeatable.
 const IMPORTS_IN_FLIGHT: usize = 30;
-const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 const WHAT: &str = "the schemas";
 /// The part of the receipts that has the versions that any restore has imported.
 const IMPORTED: &str = "imported-schemas";
@@ -83,16 +87,8 @@ pub(super) async fn restore_of_topics(
     let Some(Backup { state, .. }) = read(restore, AsOf::NEWEST).await? else { return Ok(()) };
     let ids = SourceIds::load(restore).await?;
     let taken = ids.taken(&state).await?;
-    if let Some(SchemaId { context, id, .. }) = taken.keys().next()
-        && !topics.is_empty()
-        && !restore.request.allows_id_overlap
-    {
-        let message = format!(
-            "nothing was restored: the source's schema id {context}{id} is taken or reserved here, so records \
-             could be decoded wrongly; restore into a cluster without schemas, or add --allow-id-overlap if \
-             no record of the topic names a schema"
-        );
-        return Err(Failure::new(ErrorCode::RegistryForbids, message));
+    if !topics.is_empty() && !restore.request.allows_id_overlap {
+        require_none(&taken)?;
     }
     ids.take_free(&state).await?;
     for reservation in state.configuration().0 {
@@ -145,7 +141,18 @@ pub(super) async fn restore_of_topics(
              that use no live version of TOPIC-key or TOPIC-value can be decoded wrongly"
         ));
     }
+    claim_missing(restore, &state).await?;
     items.store().await
+}
+
+fn require_none(taken: &BTreeMap<SchemaId, Taken>) -> Result<(), Failure> {
+    let Some(SchemaId { context, id, .. }) = taken.keys().next() else { return Ok(()) };
+    let message = format!(
+        "nothing was restored: the source's schema id {context}{id} is taken or reserved here, so records \
+         could be decoded wrongly; restore into a cluster without schemas, or add --allow-id-overlap if \
+         no record of the topic names such an id"
+    );
+    Err(Failure::new(ErrorCode::RegistryForbids, message))
 }
 
 /// The registry as it was at the time to which a topic is restored. `None`: that is its newest state.
@@ -256,6 +263,7 @@ async fn import(
         }
     }
     imported.store().await?;
+    claim_missing(restore, state).await?;
     for setting in settings {
         let RegistryCall::Configure { scope, .. } = &setting else { unreachable!("{setting:?}") };
         if items.take(format!("settings {scope}")) {

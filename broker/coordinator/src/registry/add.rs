@@ -8,12 +8,11 @@ use tidemark_protocol::{
         AddBasis, RegistryMode, RegistryResponse, SchemaDefinition, SchemaDigests, SchemaId,
         SchemaImport, SchemaVersion, StoredSchema,
     },
-    subject::{context_of, qualified},
+    subject::{claim::block_of, context_of, qualified},
 };
 
 use super::{
     CONTEXTS_MAX, Decided, NUMBER_MAX, RegistryState, VERSIONS_MAX,
-    id_blocks::block_of,
     record::{Change, Content, SchemaValue, VersionValue},
     unsupported,
 };

@@ -66,6 +66,20 @@ impl Catalog {
     }
 }
 
+impl From<&RegistryState> for Catalog {
+    fn from(state: &RegistryState) -> Self {
+        let (mut catalog, mut after) = (Self::default(), None);
+        loop {
+            let page = state.catalog(after.as_ref());
+            after = page.entries.last().filter(|_| page.has_more).cloned();
+            catalog.add(page);
+            if after.is_none() {
+                return catalog;
+            }
+        }
+    }
+}
+
 impl RegistryState {
     /// The entries after one: first versions, then retired ids, then settings.
     pub(super) fn catalog(&self, after: Option<&CatalogEntry>) -> CatalogPage {

@@ -2,7 +2,8 @@
 //! restored from its backup.
 //!
 //! Records can reach a copy before their schema does, and a lost source cannot be asked which ids it has
-//! assigned. So a copy reserves whole blocks of ids, and assigns its own from the next one.
+//! assigned. So a copy reserves whole blocks of ids, and assigns its own from the next one. Every context
+//! assigns ids from the block of the default context on, so a reservation also covers contexts that do not exist yet.
 //!
 //! # Invariants
 //!
@@ -13,13 +14,14 @@
 
 use std::{collections::BTreeMap, ops::Range};
 
-use tidemark_protocol::{batch::crc32c, messages::SchemaId};
+use tidemark_protocol::{
+    batch::crc32c,
+    messages::SchemaId,
+    subject::claim::{Claim, ID_BLOCK, block_of},
+};
 
 use super::{NUMBER_MAX, RegistryState};
 
-/// Every context assigns ids from the block of the default context on, so a reservation also covers
-/// contexts that do not exist yet.
-const ID_BLOCK: u32 = 1_000_000;
 /// How many further ids a source may use before its standby hears of them.
 pub const HEADROOM: u32 = ID_BLOCK / 2;
 /// How many further ids a source may use before its backup has them.
@@ -27,11 +29,6 @@ pub const UNCOPIED_MAX: u32 = ID_BLOCK / 4;
 /// The blocks for a restore that cannot tell how far its source had come. A cluster would need a hundred
 /// fail-backs to reach the first, and more than a hundred blocks remain after the last.
 const DISTANT_BLOCKS: Range<u32> = 100..2_000;
-
-/// The last id before the block that follows `max_id`.
-pub(super) const fn block_of(max_id: u32) -> u32 {
-    max_id / ID_BLOCK * ID_BLOCK
-}
 
 /// What the standby of a source with this highest id reserves. `None`: no whole block would be left.
 pub(super) fn above(max_id: u32) -> Option<u32> {
@@ -92,7 +89,9 @@ impl LostIds {
     /// schema.
     pub fn ambiguous_id(&self, here: &[(String, u32)]) -> Option<SchemaId> {
         let known = self.max_ids.as_ref()?;
-        let beyond = here.iter().find(|(context, max_id)| Some(max_id) > known.get(context));
+        let mut assigned =
+            here.iter().filter(|(context, max_id)| Claim::of_context(context, *max_id).is_none());
+        let beyond = assigned.find(|(context, max_id)| Some(max_id) > known.get(context));
         beyond.map(|(context, max_id)| SchemaId::new(context, *max_id))
     }
 }

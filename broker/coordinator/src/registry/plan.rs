@@ -5,13 +5,13 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use tidemark_protocol::{
     messages::{Compatibility, SchemaChange, SchemaId, SchemaImport, SchemaVersion},
-    subject::{self, context_of},
+    subject::{self, claim::block_of, context_of},
 };
 
 use super::{
-    Catalog,
+    Catalog, Origins,
     follow::DISPLACED,
-    id_blocks::{HEADROOM, above, block_of},
+    id_blocks::{HEADROOM, above},
     record::VersionValue,
     state::VersionKey,
 };
@@ -29,13 +29,6 @@ pub enum Reach {
     Everything,
 }
 
-/// The digests that stand for two clusters in the marks of copied versions.
-#[derive(Clone, Copy, Debug)]
-pub struct Origins {
-    pub here: u64,
-    pub source: u64,
-}
-
 /// What differs between the two registries, and what to do about it.
 #[derive(Debug, Default)]
 pub struct Plan {
@@ -43,7 +36,7 @@ pub struct Plan {
     pub changes: Vec<SchemaChange>,
     /// The source's version, and the subject and the way in which to import it.
     pub additions: Vec<(SchemaVersion, String, SchemaImport)>,
-    /// The source's versions whose id is another schema here.
+    /// The source's versions whose id is another schema here, or is claimed for other records.
     pub id_conflicts: Vec<SchemaVersion>,
     /// The source's versions whose number is another schema here.
     pub version_conflicts: Vec<SchemaVersion>,
@@ -54,7 +47,7 @@ pub struct Plan {
     /// The lowest id that is taken here, and that the source is about to assign.
     pub threatened_id: Option<u32>,
     /// The ids that are taken here, and that the source's records may use for a schema that it does not list.
-    pub unlisted_ids: BTreeSet<u32>,
+    pub unlisted_ids: BTreeSet<SchemaId>,
 }
 
 impl Catalog {
@@ -80,7 +73,7 @@ impl Catalog {
     pub fn plan(&self, source: &Self, origins: Origins, reach: impl Fn(&str) -> Reach) -> Plan {
         let origin = origins.source;
         let (plan, marks, removals) = Default::default();
-        let mut planner = Planner { here: self, source, origin, plan, marks, removals };
+        let mut planner = Planner { here: self, source, origins, plan, marks, removals };
         for (key, theirs) in &source.versions {
             planner.follow(key, *theirs, reach(&key.0));
         }
@@ -97,8 +90,10 @@ impl Catalog {
         plan.changes.extend(removals.into_iter().map(remove));
         self.plan_settings(source, &reach, &mut plan);
         let own = self.versions.iter().filter(|(key, it)| {
+            let context = context_of(&key.0);
             it.origin.is_none()
                 && !it.is_deleted
+                && (context.is_empty() || source.max_ids.contains_key(context))
                 && !source.versions.contains_key(*key)
                 && reach(&key.0) != Reach::Additions
         });
@@ -113,28 +108,6 @@ impl Catalog {
         plan.threatened_id = self.identities.keys().find(is_threatened).map(|it| it.id);
         plan.unlisted_ids = self.unlisted_ids(source, origins);
         plan
-    }
-
-    /// Records can name any id that their cluster has assigned or reserved. Its schema may be hidden or
-    /// deleted, or may have stayed behind when the records were imported, restored or mirrored.
-    fn unlisted_ids(&self, source: &Self, origins: Origins) -> BTreeSet<u32> {
-        // A schema that was copied before the source hid or deleted it still means the same.
-        let copies = self.versions.iter().filter(|((subject, _), value)| {
-            value.origin == Some(origins.source) || subject::split(subject).1 == DISPLACED
-        });
-        let copied: BTreeSet<_> =
-            copies.map(|(key, it)| SchemaId::new(context_of(&key.0), it.id)).collect();
-        // Then the source has reserved the ids of this cluster, for the records of this cluster.
-        let has_mirrored_here = source.versions.values().any(|it| it.origin == Some(origins.here));
-        let may_differ = |id: &SchemaId| {
-            if let Some(theirs) = source.identity(id) {
-                return source.retired.contains(id) && Some(theirs) != self.identity(id);
-            }
-            let is_reserved = source.max_ids.get(&id.context).is_some_and(|max| id.id <= *max);
-            is_reserved && !copied.contains(id) && !has_mirrored_here
-        };
-        let resolved = self.identities.keys().filter(|id| !self.retired.contains(id));
-        resolved.filter(|id| may_differ(id)).map(|it| it.id).collect()
     }
 
     fn plan_settings(&self, source: &Self, reach: impl Fn(&str) -> Reach, plan: &mut Plan) {
@@ -193,7 +166,7 @@ impl Catalog {
 struct Planner<'a> {
     here: &'a Catalog,
     source: &'a Catalog,
-    origin: u64,
+    origins: Origins,
     plan: Plan,
     marks: Vec<SchemaVersion>,
     /// Each with whether its schema stays.
@@ -204,7 +177,8 @@ impl Planner<'_> {
     fn follow(&mut self, key: &VersionKey, theirs: VersionValue, reach: Reach) {
         let (here, version) = (self.here, version_of(key, theirs));
         let id = SchemaId::new(context_of(&key.0), theirs.id);
-        if here.identity(&id).is_some_and(|it| Some(it) != self.source.identity(&id)) {
+        let is_other = here.identity(&id).is_some_and(|it| Some(it) != self.source.identity(&id));
+        if is_other || here.is_claimed_against(&id, self.source, self.origins, theirs.origin) {
             if !here.has_in_other_context(&key.0, id.id, self.source.identity(&id)) {
                 self.plan.id_conflicts.push(version);
             }
@@ -227,13 +201,13 @@ impl Planner<'_> {
                 let is_due = if ours.is_deleted == theirs.is_deleted {
                     ours.origin.is_none()
                 } else {
-                    theirs.is_deleted || ours.origin == Some(self.origin)
+                    theirs.is_deleted || ours.origin == Some(self.origins.source)
                 };
                 self.marks.extend((is_followed && is_due).then_some(version));
                 None
             }
             // The source has deleted it permanently, and has used its number again.
-            Some(ours) if is_followed && ours.origin == Some(self.origin) => {
+            Some(ours) if is_followed && ours.origin == Some(self.origins.source) => {
                 self.removals.push((version_of(key, *ours), !self.may_drop(key, *ours, reach)));
                 Some(in_place)
             }

@@ -1,5 +1,7 @@
 //! Random calls to the schema registry, whose log is compacted and loaded again.
 
+mod claims;
+
 use std::collections::BTreeMap;
 
 use proptest::{prelude::*, test_runner::RngSeed};
@@ -304,30 +306,6 @@ fn an_id_that_is_taken_is_reported_and_kept() {
     assert_eq!(plan.id_conflicts, [SchemaVersion::new("a", 1, 1, false)]);
     assert_eq!(plan.threatened_id, Some(2));
     assert_eq!(copy.schema(&SchemaId::new("", 1)).unwrap().definition.text, "2");
-}
-
-#[test]
-fn a_taken_id_that_the_source_has_only_reserved_or_has_deleted_is_reported() {
-    let (mut source, mut copy) = (Registry::new(usize::MAX), Registry::new(usize::MAX));
-    assert_eq!([copy.register("b", 2), copy.register("b", 3), copy.register("b", 4)], [1, 2, 3]);
-    assert_eq!(source.register("a", 1), 1);
-    source.delete("a", false);
-    source.delete("a", true);
-    source.reserve(2);
-    assert_eq!(copy.follow(&mut source, Reach::Everything).unlisted_ids, [1, 2].into());
-}
-
-#[test]
-fn a_standby_has_reserved_the_ids_of_its_primary_without_a_conflict() {
-    let (mut east, mut west) = (Registry::new(usize::MAX), Registry::new(usize::MAX));
-    east.register("a", 1);
-    west.follow(&mut east, Reach::Everything);
-    assert_eq!(east.register("a", 2), 2);
-    let (here, source) = (east.catalog(), west.catalog());
-    let unlisted = |origins| here.plan(&source, origins, |_| Reach::Everything).unlisted_ids;
-    assert!(unlisted(Origins { here: ORIGINS.source, source: ORIGINS.here }).is_empty());
-    // Another cluster with these schemas cannot know what the standby's records mean.
-    assert_eq!(unlisted(Origins { here: 9, source: ORIGINS.here }), [2].into());
 }
 
 #[test]

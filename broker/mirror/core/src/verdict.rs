@@ -151,7 +151,7 @@ impl Kind {
             Self::LocalAccess => "repeat the source's changes here, or add --keep-local-access",
             Self::AmbiguousSchemaId => "if no copied record names them, add --allow-id-overlap",
             Self::ThreatenedSchemaId => {
-                "use an empty registry, or add --allow-id-overlap if the source will register no schema for the copied topics"
+                "add --allow-id-overlap if the source will register no schema for the copied topics"
             }
             _ => return None,
         })

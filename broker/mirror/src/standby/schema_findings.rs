@@ -34,8 +34,8 @@ pub(super) fn describe(
         let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));
         findings.extend((!versions.is_empty()).then(|| {
             kind.of_mirror(format!(
-                "these schema ids of the source belong to other schemas here, so records would be decoded \
-                 wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME` \
+                "these schema ids of the source belong to other schemas here, or to records that lack theirs, so \
+                 records would be decoded wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME` \
                  unless a topic holds the records of another one, such as dead letters",
                 some_of(versions.iter().map(with_id))
             ))
@@ -44,9 +44,9 @@ pub(super) fn describe(
     findings.extend((!plan.unlisted_ids.is_empty()).then(|| {
         Kind::AmbiguousSchemaId.of_mirror(format!(
             "these schema ids are taken here, and the source's records may use them for schemas that it \
-             hides from its user, has deleted or never got, so records could be decoded wrongly: {}; grant \
-             that user `describe` on the topics that have schemas, or use an empty registry",
-            some_of(&plan.unlisted_ids)
+             hides from its user, has deleted or never got, so records could be decoded wrongly: {}; let \
+             that user `describe` the topics that have them, import them at the source, or use an empty registry",
+            some_of(plan.unlisted_ids.iter().map(|it| format!("{}{}", it.context, it.id)))
         ))
     }));
     findings.extend(plan.threatened_id.map(|id| {

@@ -11,9 +11,9 @@ use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
         AddBasis, CatalogPage, RegistryCall, STATE_SCHEMAS_MAX, SchemaChange, SchemaId,
-        SchemaImport, SchemaVersion, StoreCall, state_digest,
+        SchemaImport, SchemaVersion, StoreCall,
     },
-    subject::{self, context_of},
+    subject::{self, claim::origin_of, context_of},
 };
 use tokio::time::Instant;
 
@@ -104,7 +104,7 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Vec<Findin
     let Memory { source, here, settled, .. } = memory;
     let (mut last, mut refusals) = (None, Refusals::new());
     let origins =
-        Origins { here: state_digest(&round.mirrors.node.cluster_id), source: round.origin() };
+        Origins { here: origin_of(&round.mirrors.node.cluster_id), source: round.origin() };
     for _ in 0..PASSES_MAX {
         here.update(round, Side::Here).await?;
         let image = round.mirrors.node.image();
@@ -118,6 +118,12 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Vec<Findin
         let is_done = plan.changes.is_empty() && plan.additions.is_empty();
         if is_done || !round.mode.stores() || last == Some(here.revision) {
             refusals.retain(|_, _| !is_done);
+            if round.mode.stores() {
+                for claim in here.catalog.missing_claims(&source.listing.catalog, origins) {
+                    let deadline = Instant::now() + REGISTRY_TIMEOUT;
+                    round.mirrors.registry.call(claim.reservation(), deadline).await?;
+                }
+            }
             let findings = describe(round, &image, &plan, refusals);
             *settled = (round.mode == Mode::Follow).then(|| (revisions, findings.clone()));
             return Ok(findings);
@@ -254,5 +260,15 @@ fn describe(round: &Round<'_>, image: &Image, plan: &Plan, refusals: Refusals) -
     let matters = |subject: &str| {
         subject::topic_of(subject).filter(exists).is_none_or(|it| round.topics.contains(it))
     };
-    schema_findings::describe(plan, refusals, matters, reach_in(round, image))
+    let mut findings = schema_findings::describe(plan, refusals, matters, reach_in(round, image));
+    // The sources of two mirrors know nothing of each other, so no reservation keeps their ids apart.
+    let mut mirrors = image.mirrors().filter(|_| round.mode == Mode::Check);
+    let rival = mirrors.find(|(_, mirror)| mirror.cluster_id != round.client.cluster.id);
+    findings.extend(rival.map(|(name, _)| {
+        Kind::ThreatenedSchemaId.of_mirror(format!(
+            "the source of mirror {name} may assign the same schema ids as this one, so later records \
+             could be decoded wrongly"
+        ))
+    }));
+    findings
 }

@@ -10,6 +10,7 @@ use tidemark_protocol::{
         CatalogEntry, Operation, PromotedTopic, RegistryCall, STATE_SCHEMAS_MAX, SchemaId,
         SchemaKey, StateRequest, StateResponse, TopicSettings, state_digest,
     },
+    subject::claim::{Claim, origin_of},
 };
 use tidemark_security::{
     access::{CLUSTER, Identity},
@@ -63,7 +64,8 @@ fn promotions(broker: &Guarded, image: &Image) -> StateResponse {
     StateResponse::Promotions(described.collect())
 }
 
-/// The next page that is not empty for the caller, who continues after its last entry.
+/// The next page that is not empty for the caller, who continues after its last entry. The versions that
+/// are hidden from the caller appear as claims.
 async fn catalog(
     broker: &Guarded,
     mut known: Option<u64>,
@@ -71,7 +73,8 @@ async fn catalog(
     deadline: Instant,
 ) -> Result<StateResponse, Failure> {
     rights::require_read(broker, "")?;
-    let mut first = None;
+    let (mut first, mut hidden) = (None, Vec::new());
+    let own_origin = origin_of(&broker.cluster_id);
     loop {
         let Some(mut page) = broker.registry.catalog(known.take(), after, deadline).await? else {
             return Ok(StateResponse::Unchanged);
@@ -79,12 +82,16 @@ async fn catalog(
         after = page.entries.last().cloned();
         let is_visible = rights::visibility(broker);
         page.entries.retain(|entry| match entry {
-            CatalogEntry::Version { version, .. } => is_visible(&version.subject),
+            CatalogEntry::Version { version, origin, .. } if !is_visible(&version.subject) => {
+                hidden.push(Claim { origin: origin.unwrap_or(own_origin), max_id: version.id });
+                false
+            }
             CatalogEntry::Settings { scope, .. } => is_visible(scope),
             _ => true,
         });
         (page.revision, page.max_ids) = first.take().unwrap_or((page.revision, page.max_ids));
         if !page.entries.is_empty() || !page.has_more {
+            page.max_ids.extend(Claim::merge(hidden).iter().map(|it| (it.context(), it.max_id)));
             return Ok(StateResponse::Catalog(page));
         }
         first = Some((page.revision, page.max_ids));

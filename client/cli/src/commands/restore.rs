@@ -105,7 +105,7 @@ pub(crate) struct TopicArgs {
     #[arg(long, value_name = "CLUSTER")]
     from: Option<String>,
 
-    /// Restore although schema ids of that cluster mean other schemas here, because no record names them
+    /// Restore although schema ids of that cluster mean other schemas here, because no record names those ids
     #[arg(long, requires = "from")]
     allow_id_overlap: bool,
 

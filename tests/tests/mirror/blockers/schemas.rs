@@ -3,8 +3,8 @@
 use anyhow::Result;
 use tidemark_tests::{
     cli::Cli,
-    cluster::Cluster,
-    rigs::bucket::{done, records},
+    cluster::{self, Cluster, ClusterConfig},
+    rigs::bucket::{done, records, run},
     wait::eventually,
 };
 
@@ -51,7 +51,9 @@ fn an_id_that_the_source_assigns_next() -> Result<()> {
         register(&new, "people-value", "string");
         assert_blocked(&new, "mirror start east", &["may assign it next", "--allow-id-overlap"]);
         done(&new, "mirror start east --allow-id-overlap");
-        done(&new, "mirror alter east --throttle 1GiB --allow-id-overlap");
+        done(&new, "mirror alter east --throttle 1GiB");
+        assert_blocked(&new, "mirror alter east --exclude prices", &["--allow-id-overlap"]);
+        done(&new, "mirror alter east --exclude prices --allow-id-overlap");
         register(&old, "orders-value", "long");
         assert_promotion_blocked(&new, "east", &["orders-value", "decoded wrongly"]);
         import_into_context(&new, east);
@@ -86,7 +88,7 @@ fn a_hidden_schema_whose_id_is_taken() -> Result<()> {
     })
 }
 
-/// `topic import` reserves the ids of records whose schemas it cannot carry, as this file does.
+/// Release 0.5.0 reserves the ids of restored records without a claim, as this file does.
 #[test]
 fn an_id_that_the_source_has_only_reserved() -> Result<()> {
     with_orders(|east, west| {
@@ -121,5 +123,25 @@ fn a_version_that_both_sides_have_added() -> Result<()> {
         done(&new, "mirror promote east");
         assert_serves(&new, &records(0..10), &[]);
         Ok(())
+    })
+}
+
+#[test]
+fn the_id_of_a_deleted_schema_stays_claimed_after_a_promotion() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        register(&old, "orders-value", "long");
+        done(&old, "schema delete orders-value --yes");
+        done(&old, "schema delete orders-value --permanent --yes");
+        done(&new, "mirror start east");
+        done(&new, "mirror promote east");
+        cluster::with(ClusterConfig::nodes(1), |third| {
+            let other = third.cli();
+            done(&other, "topic create people");
+            register(&other, "people-value", "string");
+            let copy = format!("topic copy people people --to-brokers {}", west.bootstrap()[0]);
+            run(&other, &copy).exits(4).says(&["records of another cluster may use schema id 1"]);
+            Ok(())
+        })
     })
 }

@@ -9,7 +9,7 @@ use tidemark_gateway::Target;
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{RegistryCall, SchemaKey, SchemaVersion, StoredSchema, VersionFilter},
-    subject::{self, DEFAULT_CONTEXT, context_of},
+    subject::{self, DEFAULT_CONTEXT, claim::Claim, context_of},
 };
 
 use super::{
@@ -175,7 +175,9 @@ impl Exchange<'_> {
     pub(super) async fn list_contexts(&mut self) -> Outcome {
         let (offset, limit) = self.window()?;
         let contexts = self.call(RegistryCall::Contexts).await?.contexts;
-        let named = contexts.iter().map(|(it, _)| it.trim_matches(':')).filter(|it| !it.is_empty());
+        let of_schemas =
+            contexts.iter().filter(|(it, max_id)| Claim::of_context(it, *max_id).is_none());
+        let named = of_schemas.map(|(it, _)| it.trim_matches(':')).filter(|it| !it.is_empty());
         Ok(json(&["."].into_iter().chain(named).skip(offset).take(limit).collect::<Vec<_>>()))
     }
 

@@ -234,7 +234,8 @@ impl Copy<'_> {
         // Within a cluster, the ids in the records mean the same anyway.
         let scanned = if self.is_to_another_cluster() { ranges.to_vec() } else { Vec::new() };
         let carried = schemas::read(&self.client, from, scanned).await?;
-        schemas::register(&self.target.admin(), &carried, Renaming { from, to }).await
+        let source = self.client.cluster_id();
+        schemas::register(&self.target.admin(), &carried, &source, Renaming { from, to }).await
     }
 
     async fn read(

@@ -124,12 +124,13 @@ async fn import_schemas(
 ) -> Result<AssignedIds, CliError> {
     let admin = client.admin();
     let renaming = Renaming { from: &title.topic, to: topic };
-    let is_own = title.is_from(&client.cluster_id());
+    let is_own = title.cluster_id() == &*client.cluster_id();
     match &title.schemas {
         Some(carried) if is_own => {
-            schemas::register(&admin, &carried.without_unreadable(), renaming).await?;
+            schemas::register(&admin, &carried.without_unreadable(), title.cluster_id(), renaming)
+                .await?;
         }
-        Some(carried) => schemas::register(&admin, carried, renaming).await?,
+        Some(carried) => schemas::register(&admin, carried, title.cluster_id(), renaming).await?,
         None if is_own => {}
         None => return AssignedIds::of(&admin).await,
     }

@@ -94,8 +94,8 @@ impl Title {
         self.format == FORMAT
     }
 
-    pub(in crate::commands::topic) fn is_from(&self, cluster_id: &str) -> bool {
-        self.id.split_once('/').is_some_and(|(id, _)| id == cluster_id)
+    pub(in crate::commands::topic) fn cluster_id(&self) -> &str {
+        self.id.split_once('/').map_or("", |(id, _)| id)
     }
 }
 

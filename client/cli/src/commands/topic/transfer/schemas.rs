@@ -1,7 +1,7 @@
 //! Carries the schemas of a topic to another registry, with their ids.
 //!
 //! Invariant: no record is written to a cluster in which its schema id means another schema. Records keep
-//! their bytes, so an id that is taken there is a conflict. An id whose schema cannot be read is reserved
+//! their bytes, so an id that is taken there is a conflict. An id whose schema cannot be read is claimed
 //! there instead of being refused, because binary data can look like one.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +13,7 @@ use tidemark_protocol::{
     Offset,
     messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
     subject::{
+        claim::{Claim, origin_of},
         context_of, topic_of,
         transfer::{self, Renaming, VersionKey},
     },
@@ -197,6 +198,7 @@ fn named_by(portion: &Portion) -> Result<BTreeSet<SchemaKey>, CliError> {
 pub(in crate::commands::topic) async fn register(
     admin: &Admin,
     Schemas { versions, unreadable_ids }: &Schemas,
+    source_cluster_id: &str,
     renaming: Renaming<'_>,
 ) -> Result<(), CliError> {
     if versions.is_empty() && unreadable_ids.is_empty() {
@@ -207,9 +209,10 @@ pub(in crate::commands::topic) async fn register(
     require_free(unreadable_ids, &AssignedIds::from(&listing))?;
     let here = listing.versions;
     require_no_conflict(admin, &wanted, &here).await?;
-    if let Some(id) = unreadable_ids.last() {
-        reserve(admin, *id).await?;
-    }
+    let origin = origin_of(source_cluster_id);
+    let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
+    require_unclaimed(&wanted, &here, &contexts, origin)?;
+    reserve(admin, unreadable_ids, &contexts, origin).await?;
     wanted.retain(|entry| !here.contains_key(&entry.key()));
     let has_schema = |Entry { version, .. }: &Entry| {
         let context = context_of(&version.subject);
@@ -255,13 +258,45 @@ fn require_free(unreadable_ids: &BTreeSet<u32>, assigned: &AssignedIds) -> Resul
     ))
 }
 
-/// Keeps later registrations from taking the ids up to `max_id`.
-async fn reserve(admin: &Admin, max_id: u32) -> Result<(), CliError> {
-    let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
-    // A reservation needs more rights than this comparison.
-    if contexts.iter().all(|(context, reserved)| !context.is_empty() || *reserved < max_id) {
-        let call = RegistryCall::ReserveIds { context: String::new(), max_id };
-        admin.registry(call).await.map_err(|error| {
+/// `contexts` has the claims of the destination, and `origin` stands for the source.
+fn require_unclaimed(
+    wanted: &[Entry],
+    here: &BTreeMap<VersionKey, SchemaVersion>,
+    contexts: &[(String, u32)],
+    origin: u64,
+) -> Result<(), CliError> {
+    let in_default_context = |it: &&SchemaVersion| context_of(&it.subject).is_empty();
+    let known: BTreeSet<_> = here.values().filter(in_default_context).map(|it| it.id).collect();
+    let claims =
+        contexts.iter().filter_map(|(context, max_id)| Claim::of_context(context, *max_id));
+    let foreign: Vec<_> = claims.filter(|claim| claim.origin != origin).collect();
+    let is_claimed = |id: u32| !known.contains(&id) && foreign.iter().any(|claim| claim.covers(id));
+    let mut versions = wanted.iter().map(|entry| &entry.version).filter(in_default_context);
+    let Some(SchemaVersion { subject, id, .. }) = versions.find(|it| is_claimed(it.id)) else {
+        return Ok(());
+    };
+    Err(conflict(format!(
+        "nothing was changed: records of another cluster may use schema id {id} of {subject:?} in the \
+         destination cluster, so consumers would decode those wrongly"
+    )))
+}
+
+/// Keeps later registrations and the schemas of other clusters from taking these ids.
+async fn reserve(
+    admin: &Admin,
+    ids: &BTreeSet<u32>,
+    contexts: &[(String, u32)],
+    origin: u64,
+) -> Result<(), CliError> {
+    let Some(&max_id) = ids.last() else { return Ok(()) };
+    let claims = Claim::merge(ids.iter().map(|&max_id| Claim { origin, max_id }));
+    let claimed = claims.iter().map(|claim| (claim.context(), claim.max_id));
+    for (context, max_id) in claimed.chain([(String::new(), max_id)]) {
+        // A reservation needs more rights than this comparison.
+        if contexts.iter().any(|(its, reserved)| *its == context && *reserved >= max_id) {
+            continue;
+        }
+        admin.registry(RegistryCall::ReserveIds { context, max_id }).await.map_err(|error| {
             let failed = format!("cannot reserve schema id {max_id}, which records seem to name");
             CliError::from(error).context(failed).with_hint(
                 "use a login that may alter the cluster; or pass --without-schemas if the records are \

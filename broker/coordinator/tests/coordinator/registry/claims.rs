@@ -1,0 +1,84 @@
+//! Records that have come without their schemas, and the registries that they meet later.
+
+use tidemark_coordinator::registry::{Origins, Plan, Reach};
+use tidemark_protocol::{messages::StoreCall, subject::claim::Claim};
+
+use super::{ORIGINS, Registry};
+
+const THIRD: u64 = 9;
+
+/// A registry whose schemas have the ids from 1 on.
+fn with_schemas(texts: &[u8]) -> Registry {
+    let mut registry = Registry::new(usize::MAX);
+    for text in texts {
+        registry.register("a", *text);
+    }
+    registry
+}
+
+/// It has records with the ids up to `max_id` of the cluster `origin`, and has since become a standby.
+fn with_claim(origin: u64, max_id: u32) -> Registry {
+    let mut registry = with_schemas(&[]);
+    registry.call(StoreCall::Direct(Claim { origin, max_id }.reservation())).unwrap();
+    registry.reserve(1_000_000);
+    registry
+}
+
+fn plan(here: &mut Registry, source: &mut Registry) -> Plan {
+    here.catalog().plan(&source.catalog(), ORIGINS, |_| Reach::Everything)
+}
+
+fn unlisted(here: &mut Registry, source: &mut Registry) -> Vec<u32> {
+    plan(here, source).unlisted_ids.iter().map(|it| it.id).collect()
+}
+
+#[test]
+fn an_id_that_the_source_has_deleted_or_skipped_must_be_free() {
+    let mut source = with_schemas(&[1]);
+    source.delete("a", false);
+    source.delete("a", true);
+    source.reserve(2);
+    assert_eq!(unlisted(&mut with_schemas(&[2, 3, 4]), &mut source), [1, 2]);
+}
+
+#[test]
+fn a_claim_of_the_source_conflicts_unless_it_is_for_this_cluster() {
+    let mut here = with_schemas(&[1, 2, 3]);
+    assert_eq!(unlisted(&mut here, &mut with_claim(THIRD, 2)), [1, 2]);
+    assert_eq!(unlisted(&mut here, &mut with_claim(ORIGINS.here, 2)), []);
+    assert_eq!(
+        unlisted(&mut here, &mut with_claim(THIRD, 0)),
+        [],
+        "a reserved block claims nothing"
+    );
+}
+
+#[test]
+fn a_claim_here_takes_only_the_schemas_of_its_own_cluster() {
+    let mut source = with_schemas(&[1, 2]);
+    let refused = plan(&mut with_claim(THIRD, 1), &mut source);
+    assert_eq!(Vec::from_iter(refused.id_conflicts.iter().map(|it| it.id)), [1]);
+    assert_eq!(Vec::from_iter(refused.additions.iter().map(|it| it.0.id)), [2]);
+    assert_eq!(plan(&mut with_claim(ORIGINS.source, 1), &mut source).additions.len(), 2);
+}
+
+#[test]
+fn what_is_not_copied_is_claimed_for_its_own_cluster() {
+    let mut source = with_claim(THIRD, 2);
+    let deleted = source.register("a", 1);
+    source.delete("a", false);
+    source.delete("a", true);
+    source.register("b", 2);
+    let mut here = with_schemas(&[]);
+    here.follow(&mut source, Reach::Everything);
+    let mut missing =
+        |here: &mut Registry, origins| here.catalog().missing_claims(&source.catalog(), origins);
+    let own = Claim { origin: ORIGINS.source, max_id: deleted };
+    assert_eq!(missing(&mut here, Origins { here: THIRD, ..ORIGINS }), [own]);
+    let claims = missing(&mut here, ORIGINS);
+    assert_eq!(claims, [own, Claim { origin: THIRD, max_id: 2 }]);
+    for claim in claims {
+        here.call(StoreCall::Direct(claim.reservation())).unwrap();
+    }
+    assert_eq!(missing(&mut here, ORIGINS), []);
+}
