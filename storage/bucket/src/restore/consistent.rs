@@ -33,7 +33,8 @@ impl Plan {
         }
         let state = &mut self.state;
         // Once that manifest has expired, a shorter one is no damage: copying may have been turned off since.
-        if state.number < manifest || state.end < end && !is_forgotten {
+        let has_expired = is_forgotten && state.number > 0;
+        if state.number < manifest || state.end < end && !has_expired {
             let name = layout::numbered(&layout::manifests(dir), manifest);
             self.damage.get_or_insert(BucketError::missing(&name));
         }
