@@ -351,11 +351,13 @@ def console_groups(steps: Walk, port: int) -> None:
 def mirrors(steps: Walk, source: Nodes) -> None:
     source.create_topic("mirrored")
     (source.site.directory / "east.properties").write_text(f"bootstrap.servers={source.address()}\n")
-    steps.cli("change_mirror", "mirror start m --source east", "mirror.start", "m", {"source": (None, "east")})
+    # This cluster has schemas, and the source has none.
+    start = "mirror start m --source east --allow-id-overlap"
+    steps.cli("change_mirror", start, "mirror.start", "m", {"source": (None, "east")})
     wait_until("the copy", lambda: "mirrored" in steps.nodes.cli("topic", "list", "-o", "name").split())
     steps.cli("change_mirror", "mirror delete m --yes", "mirror.delete", "m", {"source": ("east", None)})
     assert search(steps.nodes, "--action", "topic.delete", "--resource", "mirrored")
-    steps.nodes.cli("mirror", "start", "m", "--source", "east")
+    steps.nodes.cli(*start.split())
     steps.cli("change_mirror", "mirror accept m", "mirror.accept", "m", {"topics": (None, "*")})
     with steps.expect("native change_mirror", "mirror.promote", "m", {"force": (None, "true")}):
         wait_until("the promotion", lambda: steps.nodes.run("mirror", "promote", "m", "--force", "--yes").returncode == 0)

@@ -125,7 +125,11 @@ def take_over(site: Site, source: Nodes) -> None:
         # A restore also reserves the ids that the source and its standby may have used.
         expected = json.loads(copied)
         expected["max_ids"][""] = 2_000_000
-        assert json.loads(restored.cli("schema", "export")) == expected
+        found = json.loads(restored.cli("schema", "export"))
+        # It claims those that have no schema, the last of which is 99.
+        [claim] = [context for context in found["max_ids"] if context.startswith(":.tidemark-claim-")]
+        expected["max_ids"][claim] = 99
+        assert found == expected
         assert restored.http("POST", "/subjects/new/versions", {"schema": '"int"'}).json()["id"] == 2_000_001
     assert json.loads(exported) == json.loads(FIXTURE.read_text()), exported
     with site.nodes("taken") as taken:

@@ -126,6 +126,26 @@ fn a_version_that_both_sides_have_added() -> Result<()> {
     })
 }
 
+/// A copy from a third cluster, whose schema has the id 1, is refused.
+fn assert_first_id_is_kept_free(destination: &Cluster) -> Result<()> {
+    cluster::with(ClusterConfig::nodes(1), |third| {
+        let other = third.cli();
+        done(&other, "topic create people");
+        register(&other, "people-value", "string");
+        let copy = format!("topic copy people people --to-brokers {}", destination.bootstrap()[0]);
+        run(&other, &copy).exits(4).says(&["records of another cluster may use schema id 1"]);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_copy_into_a_standby_takes_no_id_that_its_source_assigns_next() -> Result<()> {
+    with_orders(|_, west| {
+        done(&west.cli(), "mirror start east");
+        assert_first_id_is_kept_free(west)
+    })
+}
+
 #[test]
 fn the_id_of_a_deleted_schema_stays_claimed_after_a_promotion() -> Result<()> {
     with_orders(|east, west| {
@@ -135,13 +155,10 @@ fn the_id_of_a_deleted_schema_stays_claimed_after_a_promotion() -> Result<()> {
         done(&old, "schema delete orders-value --permanent --yes");
         done(&new, "mirror start east");
         done(&new, "mirror promote east");
-        cluster::with(ClusterConfig::nodes(1), |third| {
-            let other = third.cli();
-            done(&other, "topic create people");
-            register(&other, "people-value", "string");
-            let copy = format!("topic copy people people --to-brokers {}", west.bootstrap()[0]);
-            run(&other, &copy).exits(4).says(&["records of another cluster may use schema id 1"]);
-            Ok(())
-        })
+        let exported = done(&new, "schema export").json();
+        let mut max_ids = exported["max_ids"].as_object().into_iter().flatten();
+        let is_claimed = max_ids.any(|(context, max_id)| context.contains("claim") && max_id == 1);
+        assert!(is_claimed, "{exported}");
+        assert_first_id_is_kept_free(west)
     })
 }

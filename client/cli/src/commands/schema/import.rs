@@ -14,7 +14,9 @@ use tidemark_protocol::{
         RegistryCall, RegistryResponse, SchemaImport, SchemaKey, SchemaVersion, SettingsChange,
     },
     subject::{
-        self, context_of, qualified,
+        self,
+        claim::Claim,
+        context_of, qualified,
         transfer::{self, VersionKey},
     },
 };
@@ -137,6 +139,10 @@ async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Impo
     require_free_ids(admin, &entries).await?;
     // First, so that no registration takes one of the ids meanwhile.
     for (its, max_id) in max_ids {
+        // A claim is about the default context, which these schemas do not enter.
+        if !context.is_empty() && Claim::of_context(&its, max_id).is_some() {
+            continue;
+        }
         admin
             .registry(RegistryCall::ReserveIds { context: qualified(context, &its), max_id })
             .await?;

@@ -13,7 +13,7 @@ use tidemark_protocol::{
     Offset,
     messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
     subject::{
-        claim::{Claim, origin_of},
+        claim::{Claim, block_of, origin_of},
         context_of, topic_of,
         transfer::{self, Renaming, VersionKey},
     },
@@ -211,7 +211,9 @@ pub(in crate::commands::topic) async fn register(
     require_no_conflict(admin, &wanted, &here).await?;
     let origin = origin_of(source_cluster_id);
     let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
-    require_unclaimed(&wanted, &here, &contexts, origin)?;
+    if admin.metadata(Some(Vec::new())).await?.cluster_id != source_cluster_id {
+        require_unclaimed(&wanted, &here, &contexts, origin)?;
+    }
     reserve(admin, unreadable_ids, &contexts, origin).await?;
     wanted.retain(|entry| !here.contains_key(&entry.key()));
     let has_schema = |Entry { version, .. }: &Entry| {
@@ -269,16 +271,27 @@ fn require_unclaimed(
     let known: BTreeSet<_> = here.values().filter(in_default_context).map(|it| it.id).collect();
     let claims =
         contexts.iter().filter_map(|(context, max_id)| Claim::of_context(context, *max_id));
-    let foreign: Vec<_> = claims.filter(|claim| claim.origin != origin).collect();
-    let is_claimed = |id: u32| !known.contains(&id) && foreign.iter().any(|claim| claim.covers(id));
+    let claims: Vec<_> = claims.collect();
+    let reserved = contexts.iter().find(|(context, _)| context.is_empty());
+    let own_block = reserved.map_or(0, |(_, max_id)| block_of(*max_id));
+    let is_claimed = |id: u32| {
+        let mut covering = claims.iter().filter(|claim| claim.covers(id)).peekable();
+        // A mirror or a restore has skipped the blocks of its source, whose records can precede their schema.
+        let is_skipped = covering.peek().is_none() && id <= own_block;
+        !known.contains(&id) && (is_skipped || covering.any(|claim| claim.origin != origin))
+    };
     let mut versions = wanted.iter().map(|entry| &entry.version).filter(in_default_context);
     let Some(SchemaVersion { subject, id, .. }) = versions.find(|it| is_claimed(it.id)) else {
         return Ok(());
     };
-    Err(conflict(format!(
+    let message = format!(
         "nothing was changed: records of another cluster may use schema id {id} of {subject:?} in the \
          destination cluster, so consumers would decode those wrongly"
-    )))
+    );
+    Err(CliError::new(Exit::Conflict, message).with_hint(
+        "if those records share the source's registry, run `tidemark schema import` for it there first; \
+         otherwise encode the records again with `tidemark consume --decode` and `tidemark produce --schema`",
+    ))
 }
 
 /// Keeps later registrations and the schemas of other clusters from taking these ids.
