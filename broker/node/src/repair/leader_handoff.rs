@@ -5,14 +5,15 @@
 //! that knows of no corruption in its own, so leadership does not rotate among corrupt replicas.
 //! Without one this broker remains the leader. [`crate::repair`] repairs the log in either case.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use tidemark_controller::{
     Command, Image, LeaderRacks, Partition,
     command::{ElectLeaders, Election},
 };
-use tidemark_protocol::{BrokerId, TopicPartition};
+use tidemark_protocol::{BrokerId, Offset, TopicPartition};
+use tidemark_replication::FollowerStatus;
 use tidemark_runtime::{disk::watch::DiskState, long_scan::long_scan, tasks::Shutdown};
 use tokio::time::{Instant, sleep};
 
@@ -24,6 +25,26 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(2);
 /// Partitions handed over at a time.
 const PARTITIONS_MAX: usize = 1_000;
+
+/// How a successor gets the leadership.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Way {
+    /// After a handover, or the attempt of one.
+    Handover,
+    /// The only copy of a record is corrupt, so no follower can catch up. While a handover waited for
+    /// them, they would drop out of the ISR and could no longer be elected.
+    AtOnce,
+}
+
+impl Way {
+    /// `damaged_end` is the end of the leader's last corrupt range.
+    fn of(damaged_end: Option<Offset>, followers: &[FollowerStatus]) -> Self {
+        let has_reported =
+            followers.iter().all(|follower| follower.is_known || !follower.is_in_sync);
+        let copied_end = followers.iter().map(|follower| follower.log_end_offset).max();
+        if has_reported && damaged_end > copied_end { Self::AtOnce } else { Self::Handover }
+    }
+}
 
 /// Runs until `shutdown`.
 pub async fn run(node: Arc<Node>, shutdown: Shutdown) {
@@ -42,15 +63,20 @@ async fn give_up_leadership(node: &Node) {
     if !is_full && !long_scan(partitions.count(), || partitions.are_damaged()) {
         return;
     }
-    let handing_over = successors(node, is_full).await.into_iter().map(async |(to, partitions)| {
-        // Corruption can keep the followers from catching up, and the leadership must pass anyway.
-        drop(handover::hand_over(node, to, &partitions, Instant::now() + handover::TIMEOUT).await);
+    let successors = successors(node, is_full).await;
+    let handing_over = successors.into_iter().map(async |((to, way), partitions)| {
+        if way == Way::Handover {
+            // The leadership must pass even if the followers do not catch up.
+            let deadline = Instant::now() + handover::TIMEOUT;
+            drop(handover::hand_over(node, to, &partitions, deadline).await);
+        }
         let election = Election::Transfer { to };
         let command =
             Command::ElectLeaders(ElectLeaders { election, partitions: Some(partitions) });
         match node.control.command(command, COMMAND_TIMEOUT).await {
             Ok(_) => tracing::warn!(
-                "transferred leadership to other brokers: the disk is full, or a log is corrupt"
+                successor = to,
+                "giving up leadership: the disk is full, or a log is corrupt"
             ),
             Err(failure) => tracing::debug!(%failure, "cannot hand over leadership yet"),
         }
@@ -59,26 +85,36 @@ async fn give_up_leadership(node: &Node) {
 }
 
 /// The brokers that should lead instead of this one, and the partitions for each.
-async fn successors(node: &Node, is_full: bool) -> BTreeMap<BrokerId, Vec<TopicPartition>> {
+async fn successors(node: &Node, is_full: bool) -> BTreeMap<(BrokerId, Way), Vec<TopicPartition>> {
     let image = node.image();
     let (mut successors, mut count) = (BTreeMap::<_, Vec<_>>::new(), 0);
     let mut replicas = OtherReplicas::new(node);
     let full = node.full_brokers().for_records;
     for (state, id, racks) in led(&image, node.id) {
-        let damaged_from = node.partitions.get(id).and_then(|view| view.reader.damaged_from());
+        let view = node.partitions.get(id);
+        let damaged_from = view.as_ref().and_then(|view| view.reader.damaged_from());
         if !is_full && damaged_from.is_none() {
             continue;
         }
         let can_lead =
             |other: &BrokerId| image.is_eligible(*other) && !(is_full && full.contains(other));
         let eligible = state.isr.iter().copied().filter(can_lead);
-        for other in ring_after(node.id, eligible, |it| racks.rank_of(&image, it)) {
+        let mut candidates = ring_after(node.id, eligible, |it| racks.rank_of(&image, it));
+        let damaged_end =
+            view.as_ref().and_then(|view| Some(view.reader.quarantined().last()?.end));
+        let followers = view.map_or_default(|view| view.followers());
+        let way = Way::of(damaged_end, &followers);
+        if way == Way::AtOnce {
+            let follower = |id| followers.iter().find(|follower| follower.id == id);
+            candidates.sort_by_key(|id| Reverse(follower(*id).map(|it| it.log_end_offset)));
+        }
+        for other in candidates {
             let is_suitable = match damaged_from.filter(|_| !is_full) {
                 Some(offset) => replicas.is_intact(other, id, offset).await,
                 None => true,
             };
             if is_suitable {
-                successors.entry(other).or_default().push(id);
+                successors.entry((other, way)).or_default().push(id);
                 count += 1;
                 break;
             }
@@ -118,6 +154,23 @@ fn ring_after(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn no_handover_waits_for_followers_that_corruption_keeps_from_catching_up() {
+        let follower = |is_known, log_end_offset| FollowerStatus {
+            id: 2,
+            is_known,
+            is_in_sync: true,
+            is_proposed: false,
+            log_end_offset,
+            flushed_offset: log_end_offset,
+            caught_up_ms: None,
+        };
+        assert_eq!(Way::of(Some(75), &[follower(true, 72), follower(true, 70)]), Way::AtOnce);
+        assert_eq!(Way::of(Some(75), &[follower(true, 72), follower(true, 75)]), Way::Handover);
+        assert_eq!(Way::of(Some(75), &[follower(true, 72), follower(false, 0)]), Way::Handover);
+        assert_eq!(Way::of(None, &[follower(true, 72)]), Way::Handover);
+    }
 
     #[test]
     fn the_other_brokers_are_tried_in_a_ring() {
