@@ -31,7 +31,9 @@ use crate::{
     image::{
         Partition, Topic,
         balancing::{Cancellation, Settings},
-        mirrors::{CopyName, Mirror, MirroredTopic, OwnSettings, Promotion, UnreadSchemas},
+        mirrors::{
+            CopyName, IdGuard, Mirror, MirroredTopic, OwnSettings, Promotion, UnreadSchemas,
+        },
         step::Step,
         tiering::Tiering,
         topic_defaults::TopicDefaults,
@@ -182,6 +184,8 @@ pub enum Fact {
     UnreadSchemas(String, Option<UnreadSchemas>),
     OwnSettings(CopyName, Option<OwnSettings>),
     EarlierCleanup(TopicId, TopicSettings),
+    /// From feature level 6 on.
+    IdGuard(String, IdGuard),
 }
 
 /// One change of [`Balancing`](crate::balancing::Balancing).

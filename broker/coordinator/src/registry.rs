@@ -26,7 +26,7 @@ use tidemark_protocol::{
 use self::{add::Addition, record::Change};
 pub use self::{
     catalog::Catalog,
-    claims::Origins,
+    claims::{Origins, Overlap},
     plan::{Plan, Reach},
     read::unknown_schema,
     state::RegistryState,

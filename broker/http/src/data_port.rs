@@ -82,7 +82,7 @@ impl Kind {
     fn of<B>(request: &Request<B>) -> Self {
         match request.uri().path() {
             _ if is_grpc(request.headers()) => Self::Grpc,
-            path if !is_api_path(path) => Self::Registry,
+            path if !is_api_path(path) || path == "/v1/metadata/id" => Self::Registry,
             _ if request.method() == Method::GET && resumes_stream(request.headers()) => {
                 Self::ResumedStream
             }

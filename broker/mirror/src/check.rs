@@ -15,10 +15,10 @@ use std::{
 
 use tidemark_controller::{
     CLUSTER_PARTITIONS_MAX, ChangeMirror, ChangedSetting, Image, Topic, TopicConfig,
+    mirror_facts::FactChange,
     names::{check_topic_name, quote},
     settings,
 };
-use tidemark_coordinator::registry::Catalog;
 use tidemark_mirror_core::{
     adoption::Unkept,
     kafka::{
@@ -47,7 +47,7 @@ use crate::{
     access::{self, Purpose, Writers},
     client::{Client, Origin, wanted},
     fetch, findings, inventory, offsets, some_of,
-    standby::{self, Part, Scope},
+    standby::{self, CheckedSchemas, Part, Scope, schema_ids},
     stored::{hidden, sizes},
     topics::{self, Pass},
 };
@@ -105,8 +105,7 @@ struct Check<'a> {
     partitions: Vec<(Key, i32, Wanted)>,
     findings: Vec<Finding>,
     response: ChangeMirrorResponse,
-    /// The source's schemas.
-    catalog: Catalog,
+    schemas: CheckedSchemas,
     /// The adopted topics whose own settings keep more than the source's.
     unkept: BTreeMap<TopicId, Unkept>,
     /// The adopted partitions whose logs the source continues.
@@ -117,16 +116,17 @@ struct Check<'a> {
 /// the mirror.
 pub(crate) async fn check(
     mirrors: &Mirrors,
-    mut request: Request<'_>,
+    request: Request<'_>,
 ) -> Result<ChangeMirrorResponse, Failure> {
     let node = &mirrors.node;
     let image = mirrors.node.image();
     let cluster_id = image.mirror(request.name).map(|mirror| mirror.cluster_id.clone());
     let client =
         mirrors.client(request.name, Origin { name: request.config.source.clone(), cluster_id });
+    let mut waivers = request.waivers.clone();
     if !request.adopts {
         // In a migration, users and ACLs are meant to be created here.
-        request.waivers.push(MirrorWaiver::LocalAccess);
+        waivers.push(MirrorWaiver::LocalAccess);
     }
     let stored = image.mirror(request.name).map(|mirror| &mirror.config);
     let config = &request.config;
@@ -134,11 +134,11 @@ pub(crate) async fn check(
         && stored.is_some_and(|it| (&it.topics, &it.exclude) == (&config.topics, &config.exclude))
     {
         // These topics are being copied already.
-        request.waivers.push(MirrorWaiver::SchemaIds);
+        waivers.push(MirrorWaiver::SchemaIds);
     }
     let findings = crate::source::warnings(node, &request.config.source).await;
     let findings = findings.into_iter().map(|text| Kind::Caveat.of_mirror(text)).collect();
-    let (topics, partitions, response, catalog, unkept, continued) = Default::default();
+    let (topics, partitions, response, schemas, unkept, continued) = Default::default();
     let mut check = Check {
         mirrors,
         request,
@@ -148,37 +148,44 @@ pub(crate) async fn check(
         partitions,
         findings,
         response,
-        catalog,
+        schemas,
         unkept,
         continued,
     };
     if let Err(why) = Box::pin(check.inspect()).await {
         check.findings.push(Kind::Unavailable.of_mirror(why));
     }
-    let Check { request, mut client, topics, findings, mut response, catalog, .. } = check;
+    let Check { request, mut client, topics, findings, mut response, schemas, .. } = check;
     let command = if request.promotion.is_some() { Command::FailBack } else { Command::Start };
-    let invocation = Invocation { command, topics: &[], waivers: &request.waivers };
+    let invocation = Invocation { command, topics: &[], waivers: &waivers };
     invocation.judge(&findings).write_to(&mut response);
     response.grants = crate::source::grants(&mut client).await;
     response.topics = topics.into_values().take(REQUEST_PARTITIONS_MAX).collect();
     if !request.is_dry && !response.is_complete && response.blockers.is_empty() {
-        Box::pin(start(mirrors, request, &mut client, &catalog)).await?;
+        Box::pin(start(mirrors, request, &mut client, &schemas)).await?;
     }
     Ok(response)
 }
 
 async fn start(
     mirrors: &Mirrors,
-    Request { name, config, adopts, .. }: Request<'_>,
+    Request { name, config, adopts, waivers, .. }: Request<'_>,
     client: &mut Client,
-    catalog: &Catalog,
+    schemas: &CheckedSchemas,
 ) -> Result<(), Failure> {
     ensure(&mirrors.node, GROUPS, tidemark_node::TIMEOUT_MS_MAX).await?;
-    standby::reserve_ids(mirrors, catalog).await?;
+    schema_ids::reserve(mirrors, &schemas.catalog, true).await?;
+    let is_new = mirrors.node.image().mirror(name).is_none();
     let mirror = name.to_owned();
     let cluster_id = client.cluster.id.clone();
     let now_ms = mirrors.node.clock.wall_ms();
     mirrors.submit(ChangeMirror::Start { mirror, config, cluster_id, now_ms }).await?;
+    schema_ids::store_consent(mirrors, name, &waivers).await?;
+    if is_new {
+        // The supervisor's first comparison can take as long as the copying of all schemas.
+        let clearance = schemas.clearance;
+        mirrors.store(FactChange::Clearance { mirror: name.to_owned(), clearance }).await?;
+    }
     let pass = if adopts { Pass::Adopt } else { Pass::Follow };
     let followed = Box::pin(topics::follow(mirrors, name, client, pass)).await;
     let mut problems = followed.map_or_else(
@@ -275,7 +282,7 @@ impl Check<'_> {
         let scope = Scope { name, config, topics, is_adopted: *adopts };
         let checked = Box::pin(standby::check(mirrors, scope, &mut self.client)).await;
         self.findings.extend(checked.findings);
-        self.catalog = checked.catalog;
+        self.schemas = checked.schemas;
         self.findings.extend(inventory::left_behind(&mut self.client, &self.image, config).await);
         self.findings.extend(findings::stored(&self.image, name));
         if self.request.is_fail_back {

@@ -4,6 +4,7 @@
 //! The task alone changes the [`Copy`] of a partition. Everything that waits is a job, which ends with
 //! an [`Event`].
 
+mod clearance;
 mod copy;
 mod jobs;
 mod round;
@@ -298,7 +299,8 @@ impl Copier<'_> {
             session: std::mem::take(&mut link.session),
         };
         let (origin, connection) = (Origin::of(mirror), link.connection.take());
-        self.jobs.push(round::fetch(&self.mirrors.node, origin, connection, round).boxed());
+        self.jobs
+            .push(round::fetch(&self.mirrors.node, self.name, origin, connection, round).boxed());
         true
     }
 

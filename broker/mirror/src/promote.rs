@@ -126,12 +126,15 @@ pub(crate) async fn promote(
     let mut client = mirrors.client(name, Origin::of(mirror));
     let mut logs = None;
     if force && !mirror.is_ending {
-        promotion.findings.push(standby::abandon(mirrors, is_dry).await?);
+        promotion.findings.push(standby::abandon(mirrors, &mirror.cluster_id, is_dry).await?);
     } else if !mirror.is_ending {
         let epoch = own_epoch(mirrors, &image, name).ok_or_else(|| {
             let message = format!("another broker supervises mirror {name}");
             Failure::new(ErrorCode::NotCoordinator, message)
         })?;
+        if !is_dry {
+            standby::schema_ids::store_consent(mirrors, name, &promotion.waivers).await?;
+        }
         match Box::pin(promotion.drain(&mut client, epoch)).await {
             Ok(read) => logs = Some(read),
             Err(why) => promotion.findings.push(Kind::Unavailable.of_mirror(why)),

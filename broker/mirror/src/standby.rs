@@ -7,6 +7,7 @@ pub(crate) mod queue_store;
 mod queues;
 mod remote_registry;
 mod schema_findings;
+pub(crate) mod schema_ids;
 mod schema_source;
 mod schemas;
 pub(crate) mod serve;
@@ -24,7 +25,6 @@ use std::{
 };
 
 use tidemark_controller::{Image, MirrorPhase};
-use tidemark_coordinator::registry::Catalog;
 use tidemark_mirror_core::{
     kafka::ReadState,
     verdict::{Finding, Kind},
@@ -37,7 +37,7 @@ use tidemark_protocol::{
 };
 use tokio::{sync::Mutex, time::Instant};
 
-pub(super) use self::schemas::reserve_ids;
+pub(super) use self::schemas::CheckedSchemas;
 use crate::{Mirrors, client::Client, inventory::label, lock, source::Source};
 
 /// How often Kafka is asked about share groups. It cannot say that nothing has changed.
@@ -337,8 +337,7 @@ pub(super) async fn offers_users(client: &mut Client) -> Result<bool, String> {
 /// What a mirror would find, and what the source has.
 pub(super) struct Checked {
     pub(super) findings: Vec<Finding>,
-    /// For [`reserve_ids`].
-    pub(super) catalog: Catalog,
+    pub(super) schemas: CheckedSchemas,
     pub(super) queues: Vec<GroupQueues>,
 }
 
@@ -348,15 +347,19 @@ pub(super) async fn check(mirrors: &Mirrors, scope: Scope<'_>, client: &mut Clie
     let mut queues = queues::Memory::default();
     round.copy_definitions(&mut definitions).await;
     round.copy_queues(&mut queues).await;
-    let catalog = definitions.schemas.into_source();
+    let schemas = definitions.schemas.into_source();
     let queues = queues.into_source();
-    Checked { findings: round.finish(), catalog, queues }
+    Checked { findings: round.finish(), schemas, queues }
 }
 
 /// What a forced promotion does instead of [`drain`].
-pub(super) async fn abandon(mirrors: &Mirrors, is_dry: bool) -> Result<Finding, Failure> {
+pub(super) async fn abandon(
+    mirrors: &Mirrors,
+    cluster_id: &str,
+    is_dry: bool,
+) -> Result<Finding, Failure> {
     if !is_dry {
-        reserve_ids(mirrors, &Catalog::default()).await?;
+        schema_ids::claim_unknown(mirrors, cluster_id).await?;
     }
     Ok(Kind::Information.of_mirror(
         "schemas, group settings, queue progress and users were not compared with the source, and are \

@@ -26,6 +26,34 @@ pub const ACCEPTS_UNKNOWN_HEADER: &str = "confluent-accept-unknown-properties";
 /// Most bytes of a schema's `metadata`, and of its `ruleSet`.
 pub const EXTRA_BYTES_MAX: usize = 256 << 10;
 
+/// The response to `GET /v1/metadata/id`.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ServerId {
+    scope: ServerScope,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct ServerScope {
+    clusters: ServerClusters,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct ServerClusters {
+    kafka_cluster: String,
+}
+
+impl ServerId {
+    pub fn of(cluster_id: &str) -> Self {
+        let clusters = ServerClusters { kafka_cluster: cluster_id.to_owned() };
+        Self { scope: ServerScope { clusters } }
+    }
+
+    pub fn into_cluster_id(self) -> String {
+        self.scope.clusters.kafka_cluster
+    }
+}
+
 /// A schema, with whatever is known of its place in a registry.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]

@@ -1,7 +1,8 @@
 //! Claims: schema ids that the records of a cluster may name, although its registry lacks their schemas.
 //!
-//! Records come without a schema if that is hidden or deleted, or belongs to another topic. A claim says whose
-//! ids they are, so that no import, mirror or restore gives them the schemas of another cluster.
+//! Records come without a schema if that is hidden or deleted, belongs to another topic, or was not copied in
+//! time. A claim says whose ids they are, so that no import, mirror or restore gives them the schemas of
+//! another cluster.
 //!
 //! A registry stores a claim as the highest id of an empty context. So exports, backups and the listings for
 //! mirrors carry it along, also through release 0.5.0.
@@ -24,7 +25,8 @@ pub fn origin_of(cluster_id: &str) -> u64 {
     state_digest(&cluster_id)
 }
 
-/// Covers the ids of one block of the default context, as far as they have no schema.
+/// Covers the ids of one block of the default context, as far as they have no schema. One that ends before its
+/// block's first id only says that its cluster assigns ids there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
     /// The cluster in which the ids have their meaning.
@@ -39,6 +41,12 @@ impl Claim {
         Some(Self { origin: u64::from_str_radix(origin, 16).ok()?, max_id })
     }
 
+    /// The claims among the highest ids of a registry's contexts.
+    pub fn all<'a>(max_ids: impl IntoIterator<Item = (&'a String, &'a u32)>) -> Vec<Self> {
+        let claim = |(context, max_id): (&String, &u32)| Self::of_context(context, *max_id);
+        max_ids.into_iter().filter_map(claim).collect()
+    }
+
     pub fn context(self) -> String {
         format!("{CONTEXT_PREFIX}{:x}-{}:", self.origin, self.max_id / ID_BLOCK)
     }
@@ -49,6 +57,19 @@ impl Claim {
 
     pub fn covers(self, id: u32) -> bool {
         self.ids().contains(&id)
+    }
+
+    /// Whether it keeps `id` from getting a schema of another registry. `origins` are the clusters that the
+    /// schema is known to be from. A registry that has the same claim among `theirs` has filled it since.
+    pub fn refuses(self, id: u32, origins: &[u64], theirs: &[Self]) -> bool {
+        let is_filled = theirs.iter().any(|claim| claim.origin == self.origin && claim.covers(id));
+        self.covers(id) && !origins.contains(&self.origin) && !is_filled
+    }
+
+    /// The claim on all ids of its block.
+    #[must_use]
+    pub const fn whole_block(self) -> Self {
+        Self { max_id: block_of(self.max_id) + (ID_BLOCK - 1), ..self }
     }
 
     /// The call that stores it.

@@ -52,6 +52,11 @@ fn schemas_that_the_backup_lacks_keep_their_ids_and_can_be_imported() -> Result<
         assert_eq!(register(&cli, "new")?, 2_000_001);
         done(&cli, &restore);
         assert_eq!(register(&cli, "newer")?, 2_000_002);
+        let foreign = dir.path().join("foreign.json");
+        fs::write(&foreign, fs::read_to_string(&export)?.replace(&source, "another"))?;
+        let import = format!("schema import {}", foreign.display());
+        run(&cli, &import).exits(1).says(&["id 2 of lost", "not known to be their registry"]);
+        done(&cli, &format!("{import} --context other"));
         done(&cli, &format!("schema import {}", export.display()));
         assert_eq!([id_of(&cli, "copied")?, id_of(&cli, "lost")?], [1, 2]);
         Ok(())

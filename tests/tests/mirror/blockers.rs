@@ -31,6 +31,7 @@ const TESTS: &[(Kind, &str)] = &[
     (Kind::SchemaConflict, "a_version_that_both_sides_have_added"),
     (Kind::TakenSchemaId, "a_schema_id_that_is_taken"),
     (Kind::AmbiguousSchemaId, "a_hidden_schema_whose_id_is_taken"),
+    (Kind::ClaimedSchemaId, "a_forced_promotion_keeps_the_ids_of_schemas_that_have_not_arrived"),
     (Kind::ThreatenedSchemaId, "an_id_that_the_source_assigns_next"),
     (Kind::Unverified, "an_unverified_partition"),
     (Kind::RestrictedWrites, "writes_that_were_restricted"),

@@ -149,6 +149,20 @@ pub(super) async fn claim_missing(
     Ok(())
 }
 
+/// Keeps the ids for the source that it may have assigned after the last backup of its registry.
+pub(super) async fn claim_later(
+    restore: &Restore<'_>,
+    source: &RegistryState,
+) -> Result<(), Failure> {
+    if let Ok(Some(max_id)) = catalog(restore).await?.reservation(&source.into(), true) {
+        call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
+    }
+    for claim in catalog(restore).await?.open_claims(origins(restore).source) {
+        call(restore, claim.reservation()).await?;
+    }
+    Ok(())
+}
+
 fn origins(restore: &Restore<'_>) -> Origins {
     Origins { here: origin_of(&restore.broker.cluster_id), source: origin_of(restore.cluster_id) }
 }
@@ -160,8 +174,7 @@ async fn catalog(restore: &Restore<'_>) -> Result<Catalog, Failure> {
         let deadline = Instant::now() + CALL_TIMEOUT;
         let page =
             restore.broker.registry.catalog(None, after, deadline).await?.unwrap_or_default();
-        after = page.entries.last().filter(|_| page.has_more).cloned();
-        catalog.add(page);
+        after = catalog.add(page);
         if after.is_none() {
             return Ok(catalog);
         }

@@ -23,7 +23,7 @@ use super::{
     internal::{AsOf, Reader},
     plan::Basis,
     receipts::Items,
-    schema_ids::{SourceIds, Taken, claim_missing},
+    schema_ids::{SourceIds, Taken, claim_later, claim_missing},
     topics::restored_as,
     verdict::Internal,
 };
@@ -73,7 +73,13 @@ pub(crate) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
         drop(backup);
         backup = read(restore, as_of).await?;
     }
-    let Some(Backup { state, .. }) = backup else { return Ok(0) };
+    let Some(Backup { state, .. }) = backup else {
+        // Only a consistent cut shows that no record is newer than the source's first schema.
+        if restore.plan.consistent().is_none() && !restore.is_own_backup() {
+            claim_later(restore, &RegistryState::default()).await?;
+        }
+        return Ok(0);
+    };
     Ok(restore.report.tolerate(WHAT, import(restore, &state, items).await)?.unwrap_or(0))
 }
 
@@ -84,7 +90,9 @@ pub(super) async fn restore_of_topics(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
-    let Some(Backup { state, .. }) = read(restore, AsOf::NEWEST).await? else { return Ok(()) };
+    let Some(Backup { state, is_damaged }) = read(restore, AsOf::NEWEST).await? else {
+        return Ok(());
+    };
     let ids = SourceIds::load(restore).await?;
     let taken = ids.taken(&state).await?;
     if !topics.is_empty() && !restore.request.allows_id_overlap {
@@ -142,6 +150,9 @@ pub(super) async fn restore_of_topics(
         ));
     }
     claim_missing(restore, &state).await?;
+    if is_damaged || restore.plan.consistent().is_none() {
+        claim_later(restore, &state).await?;
+    }
     items.store().await
 }
 
@@ -264,6 +275,9 @@ async fn import(
     }
     imported.store().await?;
     claim_missing(restore, state).await?;
+    if !restore.is_own_backup() {
+        claim_later(restore, state).await?;
+    }
     for setting in settings {
         let RegistryCall::Configure { scope, .. } = &setting else { unreachable!("{setting:?}") };
         if items.take(format!("settings {scope}")) {

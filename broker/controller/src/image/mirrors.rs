@@ -107,6 +107,26 @@ pub struct UnreadSchemas {
     pub is_accepted: bool,
 }
 
+/// Keeps a mirror from copying records whose schema ids may mean other schemas here.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IdGuard {
+    pub clearance: Clearance,
+    /// Whether the operator has vouched that the records name no id that both clusters use.
+    pub allows_overlap: bool,
+}
+
+/// Which records a mirror may copy, by the last comparison of the two registries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Clearance {
+    /// All: this cluster has no ids of its own, or the source's registry has no revisions.
+    #[default]
+    Unlimited,
+    /// Those that were written while the source's registry had at most this revision.
+    UpTo(u64),
+    /// None, because an id has two meanings.
+    Withheld,
+}
+
 /// What a deleted copy had and its source does not give, for the next copy of that name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OwnSettings {
@@ -126,6 +146,7 @@ pub(crate) struct Facts {
     /// It outlives the mirror.
     pub(crate) promotions: SharedMap<TopicId, Arc<Promotion>>,
     pub(crate) unread_schemas: SharedMap<String, UnreadSchemas>,
+    pub(crate) id_guards: SharedMap<String, IdGuard>,
     pub(crate) own_settings: SharedMap<CopyName, OwnSettings>,
     /// The cleanup and retention settings that a topic had before its adoption.
     pub(crate) earlier_cleanup: SharedMap<TopicId, TopicSettings>,

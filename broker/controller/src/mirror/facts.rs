@@ -14,8 +14,9 @@ use tidemark_protocol::{
 pub use super::access::covers;
 pub use super::promotion::{EPOCH_MARGIN, PromotedAt, Seal};
 use super::{is_mirrored_setting, promotion::epoch_bound};
-pub use crate::image::mirrors::{PromotedPartition, Promotion, UnreadSchemas};
+pub use crate::image::mirrors::{Clearance, IdGuard, PromotedPartition, Promotion, UnreadSchemas};
 use crate::{
+    FeatureLevel,
     command::CreateTopic,
     image::{
         Image, Topic,
@@ -29,13 +30,23 @@ use crate::{
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FactChange {
     /// From the partition's leader.
-    Report { partition: TopicPartition, leader_epoch: LeaderEpoch, report: Report },
+    Report {
+        partition: TopicPartition,
+        leader_epoch: LeaderEpoch,
+        report: Report,
+    },
     /// The highest leader epoch that the source has in each topic.
     SourceEpochs(Vec<(TopicId, LeaderEpoch)>),
     /// `None`: the mirror has read the source's schemas.
-    UnreadSchemas { mirror: String, since_ms: Option<TimestampMs> },
+    UnreadSchemas {
+        mirror: String,
+        since_ms: Option<TimestampMs>,
+    },
     /// `None`: the findings of all topics, and unread schemas.
-    Accept { mirror: String, topics: Option<Vec<TopicId>> },
+    Accept {
+        mirror: String,
+        topics: Option<Vec<TopicId>>,
+    },
     /// Like `ChangeMirror::BeginPromotion`, and reverts the [`Image::restrictions`] of these users.
     BeginPromotion {
         mirror: String,
@@ -44,7 +55,18 @@ pub enum FactChange {
         now_ms: TimestampMs,
     },
     /// Like `ChangeMirror::EndPromotion`, and begins a leader epoch. It has a seal for each partition.
-    EndPromotion { topic: TopicId, seals: Vec<Seal> },
+    EndPromotion {
+        topic: TopicId,
+        seals: Vec<Seal>,
+    },
+    /// From the supervisor. Like the next one, it changes nothing below feature level 6.
+    Clearance {
+        mirror: String,
+        clearance: Clearance,
+    },
+    AllowIdOverlap {
+        mirror: String,
+    },
 }
 
 impl From<Fact> for Record {
@@ -68,6 +90,7 @@ impl Facts {
             source_epochs,
             promotions,
             unread_schemas,
+            id_guards,
             own_settings,
             earlier_cleanup,
         } = self;
@@ -76,6 +99,7 @@ impl Facts {
         all.extend(promotions.iter().map(|(id, it)| Fact::Promotion(*id, Promotion::clone(it))));
         let schemas = unread_schemas.iter();
         all.extend(schemas.map(|(name, it)| Fact::UnreadSchemas(name.clone(), Some(*it))));
+        all.extend(id_guards.iter().map(|(name, it)| Fact::IdGuard(name.clone(), *it)));
         let settings = own_settings.iter();
         all.extend(settings.map(|(name, it)| Fact::OwnSettings(name.clone(), Some(it.clone()))));
         all.extend(earlier_cleanup.iter().map(|(id, it)| Fact::EarlierCleanup(*id, it.clone())));
@@ -97,6 +121,7 @@ impl Facts {
 
     pub(super) fn forget_mirror(&mut self, mirror: &str) {
         set(&mut self.unread_schemas, mirror.to_owned(), None);
+        set(&mut self.id_guards, mirror.to_owned(), None);
         for (name, _) in self.own_settings.clone().iter().filter(|((its, _), _)| its == mirror) {
             self.own_settings.remove(name);
         }
@@ -121,6 +146,10 @@ impl Image {
         self.mirrors.facts.unread_schemas.get(mirror).copied()
     }
 
+    pub fn id_guard(&self, mirror: &str) -> IdGuard {
+        self.mirrors.facts.id_guards.get(mirror).copied().unwrap_or_default()
+    }
+
     /// `None`: the fact is about something that does not exist.
     pub(crate) fn apply_fact(&mut self, fact: Fact) -> Option<()> {
         match fact {
@@ -140,6 +169,11 @@ impl Image {
             Fact::UnreadSchemas(mirror, unread) => {
                 self.mirror(&mirror)?;
                 set(&mut self.mirrors.facts.unread_schemas, mirror, unread);
+            }
+            Fact::IdGuard(mirror, guard) => {
+                self.mirror(&mirror)?;
+                let guard = Some(guard).filter(|it| *it != IdGuard::default());
+                set(&mut self.mirrors.facts.id_guards, mirror, guard);
             }
             Fact::OwnSettings(name, settings) => {
                 self.mirror(&name.0)?;
@@ -179,6 +213,12 @@ impl Image {
                 let is_new = unread.is_some() != self.unread_schemas(mirror).is_some();
                 is_new.then(|| Fact::UnreadSchemas(mirror.clone(), unread)).into_iter().collect()
             }
+            FactChange::Clearance { mirror, clearance } => {
+                self.change_guard(mirror, |guard| guard.clearance = *clearance)?
+            }
+            FactChange::AllowIdOverlap { mirror } => {
+                self.change_guard(mirror, |guard| guard.allows_overlap = true)?
+            }
             FactChange::Accept { mirror, topics } => self.accept(mirror, topics.as_deref()),
             FactChange::BeginPromotion { mirror, topics, users, now_ms } => {
                 return self.promote(mirror, topics.as_deref(), users, *now_ms);
@@ -195,6 +235,18 @@ impl Image {
     ) -> Option<Fact> {
         let before = self.findings(id);
         Some(change(before)).filter(|after| *after != before).map(|it| Fact::Findings(id, it))
+    }
+
+    fn change_guard(
+        &self,
+        mirror: &str,
+        change: impl FnOnce(&mut IdGuard),
+    ) -> Result<Vec<Fact>, Failure> {
+        self.require_mirror(mirror)?;
+        let mut guard = self.id_guard(mirror);
+        change(&mut guard);
+        let is_due = guard != self.id_guard(mirror) && self.feature_level >= FeatureLevel::V6;
+        Ok(is_due.then(|| Fact::IdGuard(mirror.to_owned(), guard)).into_iter().collect())
     }
 
     fn accept(&self, mirror: &str, topics: Option<&[TopicId]>) -> Vec<Fact> {

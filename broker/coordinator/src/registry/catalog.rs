@@ -25,7 +25,14 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    pub fn add(&mut self, page: CatalogPage) {
+    /// A catalog without entries, which is enough to decide on reservations and open claims.
+    pub fn of_contexts(max_ids: Vec<(String, u32)>) -> Self {
+        Self { max_ids: max_ids.into_iter().collect(), ..Self::default() }
+    }
+
+    /// Returns the entry after which the next page begins, unless this is the last one.
+    pub fn add(&mut self, page: CatalogPage) -> Option<CatalogEntry> {
+        let after = page.entries.last().filter(|_| page.has_more).cloned();
         for (context, max_id) in page.max_ids {
             self.note_id(context, max_id);
         }
@@ -48,6 +55,7 @@ impl Catalog {
                 _ => {}
             }
         }
+        after
     }
 
     fn note_id(&mut self, context: String, id: u32) {
@@ -68,15 +76,12 @@ impl Catalog {
 
 impl From<&RegistryState> for Catalog {
     fn from(state: &RegistryState) -> Self {
-        let (mut catalog, mut after) = (Self::default(), None);
-        loop {
-            let page = state.catalog(after.as_ref());
-            after = page.entries.last().filter(|_| page.has_more).cloned();
-            catalog.add(page);
-            if after.is_none() {
-                return catalog;
-            }
+        let mut catalog = Self::default();
+        let mut after = catalog.add(state.catalog(None));
+        while let Some(last) = after {
+            after = catalog.add(state.catalog(Some(&last)));
         }
+        catalog
     }
 }
 

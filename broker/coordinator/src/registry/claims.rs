@@ -7,7 +7,11 @@ use std::collections::BTreeSet;
 
 use tidemark_protocol::{
     messages::SchemaId,
-    subject::{self, claim::Claim, context_of},
+    subject::{
+        self,
+        claim::{Claim, block_of},
+        context_of,
+    },
 };
 
 use super::{Catalog, follow::DISPLACED};
@@ -19,15 +23,22 @@ pub struct Origins {
     pub source: u64,
 }
 
+/// Whether the operator has vouched that the records of two clusters do not name the same ids.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overlap {
+    Refused,
+    Allowed,
+}
+
 impl Catalog {
-    fn claims(&self) -> impl Iterator<Item = Claim> {
-        self.max_ids.iter().filter_map(|(context, max_id)| Claim::of_context(context, *max_id))
+    fn claims(&self) -> Vec<Claim> {
+        Claim::all(&self.max_ids)
     }
 
     /// The clusters whose meaning an id without a schema may have in the records of this registry's cluster,
     /// `origin`. Other registries and release 0.5.0 claim nothing, so any gap in the ids that it assigns counts.
     fn claimants(&self, id: &SchemaId, origin: u64) -> Vec<u64> {
-        let covering = self.claims().filter(|claim| id.context.is_empty() && claim.covers(id.id));
+        let covering = self.claims_on(id).into_iter();
         let mut origins: Vec<_> = covering.map(|claim| claim.origin).collect();
         let max_id = self.max_ids.get(&id.context).copied().unwrap_or(0);
         if origins.is_empty() && (Claim { origin, max_id }).covers(id.id) {
@@ -36,30 +47,33 @@ impl Catalog {
         origins
     }
 
-    /// Whether the records here may use an id for something else than the schema that the source has, or has
-    /// copied from `copied_from`.
-    pub(super) fn is_claimed_against(
-        &self,
-        id: &SchemaId,
-        source: &Self,
-        origins: Origins,
-        copied_from: Option<u64>,
-    ) -> bool {
-        let agrees = |origin: u64| {
-            origin == origins.source
-                || copied_from == Some(origin)
-                // The source has added the missing schema since.
-                || source.claims().any(|theirs| theirs.origin == origin && theirs.covers(id.id))
-        };
-        id.context.is_empty()
-            && !self.identities.contains_key(id)
-            && self.claims().any(|claim| claim.covers(id.id) && !agrees(claim.origin))
+    fn claims_on(&self, id: &SchemaId) -> Vec<Claim> {
+        let mut claims = self.claims();
+        claims.retain(|claim| id.context.is_empty() && claim.covers(id.id));
+        claims
+    }
+
+    /// Whether the records here may use an id for something else than the schema that the source has, which
+    /// is from one of `origins`.
+    pub(super) fn is_claimed_against(&self, id: &SchemaId, source: &Self, origins: &[u64]) -> bool {
+        let refuses = |claim: &Claim| claim.refuses(id.id, origins, &source.claims());
+        !self.identities.contains_key(id) && self.claims_on(id).iter().any(refuses)
     }
 
     /// Whether an id is kept free for this cluster, and for no other.
     pub fn is_claimed_only_by(&self, id: &SchemaId, origin: u64) -> bool {
-        let mut covering = self.claims().filter(|claim| claim.covers(id.id)).peekable();
-        id.context.is_empty() && covering.peek().is_some() && covering.all(|it| it.origin == origin)
+        let covering = self.claims_on(id);
+        !covering.is_empty() && covering.iter().all(|claim| claim.origin == origin)
+    }
+
+    /// Whether any id has a meaning here that did not come from the source, so that the source can still give
+    /// it another one.
+    pub fn has_ids_beside(&self, source: &Self, origins: Origins) -> bool {
+        let is_own_schema = |(id, identity)| source.identities.get(id) != Some(identity);
+        let is_own_claim = |claim: &Claim| {
+            claim.origin != origins.source && !source.max_ids.contains_key(&claim.context())
+        };
+        self.identities.iter().any(is_own_schema) || self.claims().iter().any(is_own_claim)
     }
 
     /// The ids of schemas here that the source's records may use for a schema that the source does not list.
@@ -91,15 +105,31 @@ impl Catalog {
         let listed = source.identities.keys().filter(|id| id.context.is_empty());
         let mut missing: Vec<_> = listed.map(|id| id.id).filter(lacks).map(claim).collect();
 
-        let theirs: Vec<_> = source.claims().collect();
+        let theirs = source.claims();
         let assigned = claim(source.max_ids.get("").copied().unwrap_or(0));
         let is_unclaimed = |id: &u32| !theirs.iter().any(|claim| claim.covers(*id));
         missing.extend(assigned.ids().rev().filter(is_unclaimed).find(lacks).map(claim));
+        missing.push(claim(block_of(assigned.max_id)));
         for claim in theirs.iter().filter(|claim| claim.origin != origins.here) {
-            missing.extend(claim.ids().rev().find(lacks).map(|max_id| Claim { max_id, ..*claim }));
+            let max_id = claim.ids().rev().find(lacks).unwrap_or(block_of(claim.max_id));
+            missing.push(Claim { max_id, ..*claim });
         }
-        let mut missing = Claim::merge(missing);
-        missing.retain(|claim| self.max_ids.get(&claim.context()) < Some(&claim.max_id));
-        missing
+        self.unstored(missing)
+    }
+
+    /// What to claim for records of `source` that may be newer than all that is known of its schemas: each
+    /// block below this cluster's own in which the source, or a cluster that it copies, may assign ids.
+    pub fn open_claims(&self, source: u64) -> Vec<Claim> {
+        let own_block = block_of(self.max_ids.get("").copied().unwrap_or(0));
+        // The first block leaves no trace until it has a schema.
+        let known = self.claims().into_iter().chain([Claim { origin: source, max_id: 0 }]);
+        self.unstored(known.filter(|claim| claim.max_id < own_block).map(Claim::whole_block))
+    }
+
+    fn unstored(&self, claims: impl IntoIterator<Item = Claim>) -> Vec<Claim> {
+        let stored = |claim: &Claim| self.max_ids.get(&claim.context()).copied().unwrap_or(0);
+        let mut claims = Claim::merge(claims);
+        claims.retain(|claim| stored(claim) < claim.max_id);
+        claims
     }
 }

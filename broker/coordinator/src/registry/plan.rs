@@ -9,7 +9,7 @@ use tidemark_protocol::{
 };
 
 use super::{
-    Catalog, Origins,
+    Catalog, Origins, Overlap,
     follow::DISPLACED,
     id_blocks::{HEADROOM, above},
     record::VersionValue,
@@ -36,8 +36,10 @@ pub struct Plan {
     pub changes: Vec<SchemaChange>,
     /// The source's version, and the subject and the way in which to import it.
     pub additions: Vec<(SchemaVersion, String, SchemaImport)>,
-    /// The source's versions whose id is another schema here, or is claimed for other records.
+    /// The source's versions whose id is another schema here.
     pub id_conflicts: Vec<SchemaVersion>,
+    /// The source's versions whose id is claimed for the records of another cluster.
+    pub claim_conflicts: Vec<SchemaVersion>,
     /// The source's versions whose number is another schema here.
     pub version_conflicts: Vec<SchemaVersion>,
     /// The versions that were registered here in a subject that follows the source, which lacks them.
@@ -70,10 +72,16 @@ impl Catalog {
     }
 
     /// Repeat it after carrying it out, until nothing is left to do.
-    pub fn plan(&self, source: &Self, origins: Origins, reach: impl Fn(&str) -> Reach) -> Plan {
+    pub fn plan(
+        &self,
+        source: &Self,
+        origins: Origins,
+        overlap: Overlap,
+        reach: impl Fn(&str) -> Reach,
+    ) -> Plan {
         let origin = origins.source;
         let (plan, marks, removals) = Default::default();
-        let mut planner = Planner { here: self, source, origins, plan, marks, removals };
+        let mut planner = Planner { here: self, source, origins, overlap, plan, marks, removals };
         for (key, theirs) in &source.versions {
             planner.follow(key, *theirs, reach(&key.0));
         }
@@ -167,6 +175,7 @@ struct Planner<'a> {
     here: &'a Catalog,
     source: &'a Catalog,
     origins: Origins,
+    overlap: Overlap,
     plan: Plan,
     marks: Vec<SchemaVersion>,
     /// Each with whether its schema stays.
@@ -178,9 +187,13 @@ impl Planner<'_> {
         let (here, version) = (self.here, version_of(key, theirs));
         let id = SchemaId::new(context_of(&key.0), theirs.id);
         let is_other = here.identity(&id).is_some_and(|it| Some(it) != self.source.identity(&id));
-        if is_other || here.is_claimed_against(&id, self.source, self.origins, theirs.origin) {
+        let origins = [self.origins.source, theirs.origin.unwrap_or(self.origins.source)];
+        let is_claimed =
+            self.overlap == Overlap::Refused && here.is_claimed_against(&id, self.source, &origins);
+        if is_other || is_claimed {
+            let Plan { id_conflicts, claim_conflicts, .. } = &mut self.plan;
             if !here.has_in_other_context(&key.0, id.id, self.source.identity(&id)) {
-                self.plan.id_conflicts.push(version);
+                if is_other { id_conflicts } else { claim_conflicts }.push(version);
             }
             return;
         }

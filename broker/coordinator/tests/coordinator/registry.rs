@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use proptest::{prelude::*, test_runner::RngSeed};
 use tidemark_coordinator::{
     Record, RegistryCoordinator, RegistryLoader,
-    registry::{Catalog, Origins, Plan, Reach, RegistryState, id_blocks::LostIds},
+    registry::{Catalog, Origins, Overlap, Plan, Reach, RegistryState, id_blocks::LostIds},
 };
 use tidemark_protocol::{
     ErrorCode, Failure,
@@ -115,7 +115,10 @@ impl Registry {
             self.reserve(max_id);
         }
         loop {
-            let (plan, before) = (self.catalog().plan(&theirs, ORIGINS, |_| reach), self.log.len());
+            let (plan, before) = (
+                self.catalog().plan(&theirs, ORIGINS, Overlap::Refused, |_| reach),
+                self.log.len(),
+            );
             for change in plan.changes.clone() {
                 drop(self.call(StoreCall::Follow { origin: ORIGINS.source, change }));
             }

@@ -11,7 +11,7 @@ use axum::{
 };
 use bytes::Bytes;
 use serde::{Serialize, de::DeserializeOwned};
-use tidemark_formats::confluent::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE};
+use tidemark_formats::confluent::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE, ServerId};
 use tidemark_gateway::{REQUEST_BYTES_MAX, Target, read_body};
 use tidemark_protocol::{
     messages::{RegistryCall, RegistryRequest, RegistryResponse, SchemaType},
@@ -87,6 +87,7 @@ impl Exchange<'_> {
             ("GET", ["schemas", "ids", id, "schema"]) => self.schema_by_id(id, true).await,
             ("GET", ["schemas", "ids", id, "subjects"]) => self.list_users(id, false).await,
             ("GET", ["schemas", "ids", id, "versions"]) => self.list_users(id, true).await,
+            ("GET", ["v1", "metadata", "id"]) => Ok(json(&ServerId::of(&self.broker.cluster_id))),
             ("GET", ["contexts"]) => self.list_contexts().await,
             ("GET", ["subjects"]) => self.list_subjects().await,
             ("POST", ["subjects", name]) => self.look_up(name).await,
@@ -145,6 +146,7 @@ fn wrong_method(segments: &[&str]) -> Option<Response<Body>> {
         [] => "GET, HEAD, POST",
         ["schemas" | "contexts" | "subjects"]
         | ["schemas", "types"]
+        | ["v1", "metadata", "id"]
         | ["schemas", "guids" | "ids", _]
         | ["schemas", "ids", _, "schema" | "subjects" | "versions"]
         | ["subjects", _, "metadata"]

@@ -73,6 +73,8 @@ kinds! {
     TakenSchemaId: Blocker, Blocker, Blocker;
     /// Copied records, such as dead letters, may name a schema id that means another schema here.
     AmbiguousSchemaId: Blocker, Warning, Blocker;
+    /// Records of another cluster that lack their schema here may name the id of one of the source's.
+    ClaimedSchemaId: Blocker, Blocker, Blocker;
     /// The source's next schemas get ids that are taken here.
     ThreatenedSchemaId: Blocker, Warning, Warning;
     /// A partition could not be compared with the source after an interruption.
@@ -123,7 +125,9 @@ impl Kind {
             Self::OlderRecords => Some(MirrorWaiver::OlderRecords),
             Self::Diverged => Some(MirrorWaiver::DivergedRecords),
             Self::LocalAccess => Some(MirrorWaiver::LocalAccess),
-            Self::AmbiguousSchemaId | Self::ThreatenedSchemaId => Some(MirrorWaiver::SchemaIds),
+            Self::AmbiguousSchemaId | Self::ClaimedSchemaId | Self::ThreatenedSchemaId => {
+                Some(MirrorWaiver::SchemaIds)
+            }
             _ => None,
         }
     }
@@ -150,6 +154,9 @@ impl Kind {
             }
             Self::LocalAccess => "repeat the source's changes here, or add --keep-local-access",
             Self::AmbiguousSchemaId => "if no copied record names them, add --allow-id-overlap",
+            Self::ClaimedSchemaId => {
+                "if those records name no such id, or share the source's registry, add --allow-id-overlap"
+            }
             Self::ThreatenedSchemaId => {
                 "add --allow-id-overlap if the source will register no schema for the copied topics"
             }

@@ -14,7 +14,7 @@ use tidemark_node::Node;
 use tidemark_protocol::{Offset, TimestampMs, limits::BATCH_BYTES_MAX};
 use tokio::time::{Instant, timeout};
 
-use super::{copy::Ticket, jobs::Event};
+use super::{clearance, copy::Ticket, jobs::Event};
 use crate::{
     client::Origin,
     connection::{Connection, error_name, explain},
@@ -76,6 +76,7 @@ impl Outcome {
 
 pub(super) async fn fetch(
     node: &Arc<Node>,
+    mirror: &str,
     origin: Origin,
     known: Option<Connection>,
     mut round: Round,
@@ -91,6 +92,12 @@ pub(super) async fn fetch(
             let mut outcome = Box::pin(fetch_over(node, &mut connection, &mut round)).await;
             if let Ok(outcomes) = &mut outcome {
                 confirm_short_logs(node, &origin, &round, outcomes).await;
+                if outcomes.iter().any(|outcome| outcome.bytes() > 0)
+                    && let Err(why) = clearance::obtain(node, mirror, &mut connection).await
+                {
+                    let held = outcomes.iter_mut().filter(|outcome| outcome.bytes() > 0);
+                    held.for_each(|outcome| *outcome = Outcome::Failed(why.clone()));
+                }
             }
             let connection = connection.is_usable().then(|| Box::new(connection));
             Event::Fetched(Box::new(round), connection, outcome)

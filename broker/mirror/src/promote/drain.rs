@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::future::join;
-use tidemark_controller::{Image, MirrorPhase};
+use tidemark_controller::{Image, MirrorPhase, mirror_facts::Clearance};
 use tidemark_mirror_core::{
     drain::{self, SourceLog},
     kafka::{Limit, Wanted},
@@ -71,7 +71,9 @@ impl Promotion<'_> {
         // record is written.
         let scope = Scope { name, config, topics, is_adopted };
         let verdict = self.verdict();
-        if self.options.dry_run || verdict.needs_operator {
+        // Waiting does not help if a conflict of schema ids holds the last records back.
+        let is_held = verdict.is_blocked() && image.id_guard(name).clearance == Clearance::Withheld;
+        if self.options.dry_run || verdict.needs_operator || is_held {
             self.findings.extend(Box::pin(standby::preview(mirrors, scope, client)).await);
         } else if !verdict.is_blocked() {
             self.findings.extend(Box::pin(standby::drain(mirrors, scope, client)).await);

@@ -1,13 +1,14 @@
 //! Decides what the differences between two registries mean.
 //!
 //! Invariant: an id that means, may mean or is about to mean another schema here blocks the start of a mirror,
-//! because consumers can read a copy at once. Any topic can hold records of another one, so that holds for all
-//! subjects. The operator can waive it, except for the subjects of the command's topics.
+//! because consumers can read a copy at once. A later conflict stops the copying of records. Any topic can hold
+//! records of another one, so that holds for all subjects. The operator can waive it, except for the subjects of
+//! the command's topics.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidemark_controller::names::quote;
-use tidemark_coordinator::registry::{Plan, Reach};
+use tidemark_coordinator::registry::{Overlap, Plan, Reach};
 use tidemark_mirror_core::verdict::{Finding, Kind};
 use tidemark_protocol::messages::SchemaVersion;
 
@@ -18,6 +19,19 @@ pub(super) type Refusals = BTreeMap<(Kind, String), BTreeSet<String>>;
 
 pub(super) fn named(version: &SchemaVersion) -> String {
     format!("{} version {}", quote(&version.subject), version.version)
+}
+
+fn with_id(version: &SchemaVersion) -> String {
+    format!("{} ({})", version.id, named(version))
+}
+
+/// Whether a record that the source has now, or gets next, could be decoded wrongly.
+pub(super) fn has_id_conflict(findings: &[Finding], overlap: Overlap) -> bool {
+    findings.iter().any(|finding| match finding.kind {
+        Kind::TakenSchemaId => true,
+        Kind::AmbiguousSchemaId | Kind::ClaimedSchemaId => overlap == Overlap::Refused,
+        _ => false,
+    })
 }
 
 /// `matters` tells whether the command's topics may use a subject, and `reach` how far that follows the source.
@@ -31,16 +45,22 @@ pub(super) fn describe(
     let (serious, other): (Vec<_>, Vec<_>) =
         plan.id_conflicts.iter().partition(|conflict| matters(&conflict.subject));
     for (versions, kind) in [(serious, Kind::TakenSchemaId), (other, Kind::AmbiguousSchemaId)] {
-        let with_id = |it: &&SchemaVersion| format!("{} ({})", it.id, named(it));
         findings.extend((!versions.is_empty()).then(|| {
             kind.of_mirror(format!(
-                "these schema ids of the source belong to other schemas here, or to records that lack theirs, so \
-                 records would be decoded wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME` \
+                "these schema ids of the source belong to other schemas here, so records would be decoded \
+                 wrongly: {}; use an empty registry, or run `tidemark schema import URL --context NAME` \
                  unless a topic holds the records of another one, such as dead letters",
-                some_of(versions.iter().map(with_id))
+                some_of(versions.into_iter().map(with_id))
             ))
         }));
     }
+    findings.extend((!plan.claim_conflicts.is_empty()).then(|| {
+        Kind::ClaimedSchemaId.of_mirror(format!(
+            "records of another cluster may use these schema ids here without their schemas, and would be \
+             decoded wrongly with the source's: {}",
+            some_of(plan.claim_conflicts.iter().map(with_id))
+        ))
+    }));
     findings.extend((!plan.unlisted_ids.is_empty()).then(|| {
         Kind::AmbiguousSchemaId.of_mirror(format!(
             "these schema ids are taken here, and the source's records may use them for schemas that it \

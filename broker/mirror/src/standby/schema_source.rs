@@ -55,8 +55,7 @@ impl Listing {
                 None => return Ok(false),
             };
             new.revision.get_or_insert(page.revision);
-            after = page.entries.last().filter(|_| page.has_more).cloned();
-            new.catalog.add(page);
+            after = new.catalog.add(page);
             if after.is_none() {
                 *self = new;
                 return Ok(true);
@@ -118,6 +117,11 @@ impl SchemaSource {
             return Err(Obstacle::Unavailable(cure.to_owned()));
         }
         Ok(false)
+    }
+
+    /// The revision of the last reading, if the source's brokers can tell whether it is still current.
+    pub(super) fn revision(&self) -> Option<u64> {
+        self.listing.revision.filter(|_| self.remote.is_none())
     }
 
     /// Takes at most `STATE_SCHEMAS_MAX` ids. Those that the source no longer has are left out.

@@ -1,17 +1,18 @@
-//! Copies the source's schemas with their ids, and keeps the ids that are assigned here apart from the
-//! source's.
+//! Copies the source's schemas with their ids, and tells the copiers which records they may append.
 
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use tidemark_controller::{Image, mirror_facts::FactChange};
-use tidemark_coordinator::registry::{Catalog, Origins, Plan, Reach};
+use tidemark_controller::{
+    Image,
+    mirror_facts::{Clearance, FactChange},
+};
+use tidemark_coordinator::registry::{Catalog, Origins, Overlap, Plan, Reach};
 use tidemark_mirror_core::verdict::{Finding, Kind};
 use tidemark_protocol::{
     ErrorCode, Failure,
     messages::{
-        AddBasis, CatalogPage, RegistryCall, STATE_SCHEMAS_MAX, SchemaChange, SchemaId,
-        SchemaImport, SchemaVersion, StoreCall,
+        AddBasis, STATE_SCHEMAS_MAX, SchemaChange, SchemaId, SchemaImport, SchemaVersion, StoreCall,
     },
     subject::{self, claim::origin_of, context_of},
 };
@@ -20,6 +21,7 @@ use tokio::time::Instant;
 use super::{
     Mode, Obstacle, Round, is_copying, is_in_use,
     schema_findings::{self, Refusals, named},
+    schema_ids,
     schema_source::{Definition, Listing, REGISTRY_TIMEOUT, SchemaSource, Side},
 };
 use crate::{Mirrors, client::source_of};
@@ -33,100 +35,116 @@ pub(super) struct Memory {
     here: Listing,
     /// The revision of the source for which ids were last reserved.
     reserved_for: Option<u64>,
+    /// Whether all ids are claimed for a source that does not offer its schemas.
+    has_claimed_unknown: bool,
     /// What was found when nothing more could be done, for these revisions and this metadata.
-    settled: Option<([Option<u64>; 3], Vec<Finding>)>,
+    settled: Option<([Option<u64>; 3], Comparison)>,
+    /// That of the last comparison.
+    clearance: Clearance,
+}
+
+#[derive(Clone, Debug)]
+struct Comparison {
+    findings: Vec<Finding>,
+    /// Which records may be copied if the findings have no conflict of ids.
+    clearance: Clearance,
+}
+
+/// The schemas of a source whose mirror is about to start.
+#[derive(Debug, Default)]
+pub(crate) struct CheckedSchemas {
+    pub(crate) catalog: Catalog,
+    pub(crate) clearance: Clearance,
 }
 
 impl Memory {
-    pub(super) fn into_source(self) -> Catalog {
-        self.source.listing.catalog
-    }
-}
-
-/// Makes schemas that are registered here get ids far above those of `source`, which is empty if it is
-/// unknown. Records can arrive before their schema, so this comes before the first of them, and before a
-/// forced promotion of a mirror that an earlier release has started.
-pub(crate) async fn reserve_ids(mirrors: &Mirrors, source: &Catalog) -> Result<(), Failure> {
-    reserve(mirrors, source, true).await.map(drop)
-}
-
-/// Returns a warning if no ids are left.
-async fn reserve(
-    mirrors: &Mirrors,
-    source: &Catalog,
-    is_first: bool,
-) -> Result<Option<String>, Failure> {
-    let (registry, deadline) = (&mirrors.registry, Instant::now() + REGISTRY_TIMEOUT);
-    let failed =
-        |it: Failure| Failure::new(it.code, format!("cannot reserve schema ids: {}", it.message));
-    let (mut here, mut page) = (Catalog::default(), CatalogPage::default());
-    page.max_ids = registry.call(RegistryCall::Contexts, deadline).await.map_err(failed)?.contexts;
-    here.add(page);
-    match here.reservation(source, is_first) {
-        Ok(Some(max_id)) => {
-            let call = RegistryCall::ReserveIds { context: String::new(), max_id };
-            registry.call(call, deadline).await.map_err(failed)?;
-            tracing::info!("schemas that are registered here now get ids above {max_id}");
-            Ok(None)
-        }
-        Ok(None) => Ok(None),
-        Err(why) => Ok(Some(format!(
-            "{why} for this cluster; register no schema here before a planned promotion"
-        ))),
+    pub(super) fn into_source(self) -> CheckedSchemas {
+        CheckedSchemas { catalog: self.source.listing.catalog, clearance: self.clearance }
     }
 }
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     let read = memory.source.read(round).await;
-    let revision = memory.source.listing.revision.unwrap_or(u64::MAX);
-    if round.mode.stores() && round.known(memory.reserved_for) != Some(revision) {
-        let is_first = round.known(memory.reserved_for).is_none_or(|it| it == u64::MAX);
-        match reserve(round.mirrors, &memory.source.listing.catalog, is_first).await? {
-            Some(warning) => round.warn(warning),
-            None => memory.reserved_for = Some(revision),
-        }
-    }
     if round.mode.stores() {
-        let since_ms = read.is_err().then(|| round.mirrors.node.clock.wall_ms());
+        keep_ids(round, memory, read.as_ref().err()).await?;
+    }
+    let Comparison { findings, mut clearance } = if read? {
+        Box::pin(follow(round, memory)).await?
+    } else {
+        Comparison { findings: Vec::new(), clearance: Clearance::Unlimited }
+    };
+    memory.clearance = clearance;
+    // A promotion compares only for its own topics.
+    if round.mode == Mode::Follow {
+        if schema_findings::has_id_conflict(&findings, overlap(round)) {
+            clearance = Clearance::Withheld;
+        }
         let mirror = round.name.to_owned();
-        round.mirrors.store(FactChange::UnreadSchemas { mirror, since_ms }).await?;
+        round.mirrors.store(FactChange::Clearance { mirror, clearance }).await?;
     }
-    if !read? {
-        return Ok(());
-    }
-    let findings = Box::pin(follow(round, memory)).await?;
     round.findings.extend(findings);
     Ok(())
 }
 
+/// Keeps the source's ids free, even if an obstacle has kept its schemas from being read.
+async fn keep_ids(
+    round: &mut Round<'_>,
+    memory: &mut Memory,
+    obstacle: Option<&Obstacle>,
+) -> Result<(), Failure> {
+    let revision = memory.source.listing.revision.unwrap_or(u64::MAX);
+    if round.known(memory.reserved_for) != Some(revision) {
+        let is_first = round.known(memory.reserved_for).is_none_or(|it| it == u64::MAX);
+        match schema_ids::reserve(round.mirrors, &memory.source.listing.catalog, is_first).await? {
+            Some(warning) => round.warn(warning),
+            None => memory.reserved_for = Some(revision),
+        }
+    }
+    if matches!(obstacle, Some(Obstacle::Unavailable(_))) && !memory.has_claimed_unknown {
+        schema_ids::claim_unknown(round.mirrors, &round.client.cluster.id).await?;
+        memory.has_claimed_unknown = true;
+    }
+    let since_ms = obstacle.map(|_| round.mirrors.node.clock.wall_ms());
+    let mirror = round.name.to_owned();
+    round.mirrors.store(FactChange::UnreadSchemas { mirror, since_ms }).await
+}
+
+fn overlap(round: &Round<'_>) -> Overlap {
+    let guard = round.mirrors.node.image().id_guard(round.name);
+    if guard.allows_overlap { Overlap::Allowed } else { Overlap::Refused }
+}
+
 /// Plans and stores, until a pass changes nothing.
-async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Vec<Finding>, Obstacle> {
+async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Comparison, Obstacle> {
     let Memory { source, here, settled, .. } = memory;
     let (mut last, mut refusals) = (None, Refusals::new());
     let origins =
         Origins { here: origin_of(&round.mirrors.node.cluster_id), source: round.origin() };
+    let theirs = &source.listing.catalog;
     for _ in 0..PASSES_MAX {
         here.update(round, Side::Here).await?;
         let image = round.mirrors.node.image();
         let revisions = [source.listing.revision, here.revision, Some(image.metadata_index())];
-        if let Some((_, findings)) =
+        if let Some((_, comparison)) =
             settled.as_ref().filter(|it| it.0 == revisions && round.mode == Mode::Follow)
         {
-            return Ok(findings.clone());
+            return Ok(comparison.clone());
         }
-        let mut plan = here.catalog.plan(&source.listing.catalog, origins, reach_in(round, &image));
+        let mut plan = here.catalog.plan(theirs, origins, overlap(round), reach_in(round, &image));
         let is_done = plan.changes.is_empty() && plan.additions.is_empty();
         if is_done || !round.mode.stores() || last == Some(here.revision) {
             refusals.retain(|_, _| !is_done);
-            if round.mode.stores() {
-                for claim in here.catalog.missing_claims(&source.listing.catalog, origins) {
-                    let deadline = Instant::now() + REGISTRY_TIMEOUT;
-                    round.mirrors.registry.call(claim.reservation(), deadline).await?;
-                }
-            }
             let findings = describe(round, &image, &plan, refusals);
-            *settled = (round.mode == Mode::Follow).then(|| (revisions, findings.clone()));
-            return Ok(findings);
+            if round.mode.stores() {
+                let claims = here.catalog.missing_claims(theirs, origins);
+                schema_ids::claim(round.mirrors, claims).await?;
+            }
+            let revision =
+                source.revision().filter(|_| here.catalog.has_ids_beside(theirs, origins));
+            let clearance = revision.map_or(Clearance::Unlimited, Clearance::UpTo);
+            let comparison = Comparison { findings, clearance };
+            *settled = (round.mode == Mode::Follow).then(|| (revisions, comparison.clone()));
+            return Ok(comparison);
         }
         (last, refusals) = (Some(here.revision), Refusals::new());
         change(round, std::mem::take(&mut plan.changes), &mut refusals).await?;

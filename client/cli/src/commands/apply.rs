@@ -31,6 +31,7 @@ use self::{
     wanted::Wanted,
 };
 use crate::{
+    commands::schema::Provenance,
     confirm::{Consent, Question},
     exit::{CliError, Exit},
     format::{
@@ -58,6 +59,7 @@ Examples:
   tidemark apply cluster.yaml --dry-run
   tidemark apply topics.yaml users.yaml --prune
   tidemark apply --json-schema > cluster.schema.json")]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag of the command line")]
 pub(crate) struct ApplyArgs {
     /// The files; `-` is standard input
     #[arg(value_name = "FILE", required_unless_present = "json_schema")]
@@ -70,6 +72,10 @@ pub(crate) struct ApplyArgs {
     /// Let topics keep settings that the files omit, more partitions, and another replication factor
     #[arg(long)]
     merge_topics: bool,
+
+    /// Also import schema ids that copied records may name, because these are their schemas or they name none
+    #[arg(long)]
+    allow_id_overlap: bool,
 
     /// Confirm exactly the changes for which --dry-run has printed these codes, joined by `+`
     #[arg(long, value_name = "CODES", value_delimiter = '+')]
@@ -189,7 +195,10 @@ async fn reviewed_plan(
 ) -> Result<(Plan, Vec<Risk>), CliError> {
     let present = Present::read(session, admin, wanted).await?;
     let options = Options { prunes: args.prune, merges_topics: args.merge_topics };
-    let plan = Plan::new(wanted, &present, schemas::plan(admin, wanted).await?, options)?;
+    let provenance =
+        if args.allow_id_overlap { Provenance::Vouched } else { Provenance::of_cluster(None) };
+    let schemas = schemas::plan(admin, wanted, &provenance).await?;
+    let plan = Plan::new(wanted, &present, schemas, options)?;
     let risks = review(admin, &plan).await?;
     Ok((plan, risks))
 }

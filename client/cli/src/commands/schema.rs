@@ -1,6 +1,7 @@
 //! `tidemark schema`: the schema registry.
 
 mod config;
+mod conflicts;
 mod delete;
 mod export;
 mod import;
@@ -12,8 +13,9 @@ mod snapshot;
 use clap::{Args, Subcommand};
 
 pub(crate) use self::{
+    conflicts::{Conflict, Provenance, first_conflict},
     export::{all_settings, all_versions},
-    import::{first_taken, import_one},
+    import::import_one,
     register::type_of,
     snapshot::Entry,
 };

@@ -22,7 +22,7 @@ use tidemark_protocol::{
     subject::{context_of, split},
 };
 
-use super::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE, ConfigBody, SchemaBody};
+use super::{ACCEPTS_UNKNOWN_HEADER, CONTENT_TYPE, ConfigBody, SchemaBody, ServerId};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
@@ -167,6 +167,14 @@ impl Remote {
             subjects.append(&mut found);
         }
         Ok(subjects)
+    }
+
+    /// The id of the Kafka or Tidemark cluster that stores the registry, if it tells that.
+    pub async fn cluster_id(&self) -> Option<String> {
+        self.get::<ServerId>(&["v1", "metadata", "id"], &[])
+            .await
+            .ok()?
+            .map(ServerId::into_cluster_id)
     }
 
     /// The subjects that have the schema with this id of the default context.

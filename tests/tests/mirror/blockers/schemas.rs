@@ -4,11 +4,12 @@ use anyhow::Result;
 use tidemark_tests::{
     cli::Cli,
     cluster::{self, Cluster, ClusterConfig},
-    rigs::bucket::{done, records, run},
+    rigs::bucket::{done, produce, records, run},
     wait::eventually,
 };
 
 use super::{
+    super::{add_source, all, await_last, await_problem},
     assert_blocked, assert_promotion_blocked, assert_serves,
     promotion::{change_acl, enforce},
     with_orders,
@@ -54,11 +55,15 @@ fn an_id_that_the_source_assigns_next() -> Result<()> {
         done(&new, "mirror alter east --throttle 1GiB");
         assert_blocked(&new, "mirror alter east --exclude prices", &["--allow-id-overlap"]);
         done(&new, "mirror alter east --exclude prices --allow-id-overlap");
+        await_last(&new, "orders", 9)?;
         register(&old, "orders-value", "long");
+        produce(&old, "orders", 10..12);
         assert_promotion_blocked(&new, "east", &["orders-value", "decoded wrongly"]);
+        assert_eq!(all(&new, "orders"), records(0..10));
         import_into_context(&new, east);
+        await_last(&new, "orders", 11)?;
         done(&new, "mirror promote east");
-        assert_serves(&new, &records(0..10), &[]);
+        assert_serves(&new, &records(0..12), &[]);
         Ok(())
     })
 }
@@ -160,5 +165,81 @@ fn the_id_of_a_deleted_schema_stays_claimed_after_a_promotion() -> Result<()> {
         let is_claimed = max_ids.any(|(context, max_id)| context.contains("claim") && max_id == 1);
         assert!(is_claimed, "{exported}");
         assert_first_id_is_kept_free(west)
+    })
+}
+
+#[test]
+fn records_wait_while_the_source_has_an_id_that_was_assigned_here() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
+        done(&new, "mirror start east");
+        register(&new, "people-value", "string");
+        // The comparison that copies this schema also sees the one above.
+        register(&old, "orders-value", "int");
+        eventually("the schema", || Ok(done(&new, "schema list").text().contains("orders-value")))?;
+        produce(&old, "orders", 10..11);
+        await_last(&new, "orders", 10)?;
+
+        // Another standby of `east` has assigned the same id, and `east` imports its schemas.
+        done(&old, "topic create letters");
+        let file = dir.path().join("schemas.json");
+        let version = r#"{"subject":"letters-value","version":1,"id":1000001,"schema":"\"long\""}"#;
+        let format = r#""format":"tidemark/schemas/1","max_ids":{},"settings":{}"#;
+        std::fs::write(&file, format!(r#"{{{format},"versions":[{version}]}}"#))?;
+        done(&old, &format!("schema import {}", file.display()));
+        produce(&old, "orders", 11..12);
+        await_problem(&new, "until the conflict of schema ids is resolved")?;
+        assert_eq!(all(&new, "orders"), records(0..11));
+
+        import_into_context(&new, east);
+        await_last(&new, "orders", 11)
+    })
+}
+
+#[test]
+fn a_forced_promotion_keeps_the_ids_of_schemas_that_have_not_arrived() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = ClusterConfig::nodes(1).flag("sources-dir", &dir.path().display().to_string());
+    let with_source = |name: &str, test: &dyn Fn(&Cluster) -> Result<()>| {
+        cluster::with(ClusterConfig::nodes(1), |source| {
+            add_source(&dir, name, source)?;
+            done(&source.cli(), &format!("topic create {name}"));
+            test(source)
+        })
+    };
+    let import = |source: &Cluster| format!("schema import http://{}", source.bootstrap()[0]);
+    cluster::with(config, |standby| {
+        let new = standby.cli();
+        with_source("east", &|east| {
+            done(&new, "mirror start east");
+            done(&new, "mirror promote east --force --yes");
+            register(&east.cli(), "east-value", "long");
+            with_source("north", &|north| {
+                register(&north.cli(), "north-value", "string");
+                register(&north.cli(), "north-key", "int");
+                assert_blocked(
+                    &new,
+                    "mirror start north",
+                    &["without their schemas", "--allow-id-overlap"],
+                );
+                run(&new, &import(north))
+                    .exits(1)
+                    .says(&["id 2 of north-key", "--allow-id-overlap"]);
+                let file = dir.path().join("north.yaml");
+                std::fs::write(&file, done(&north.cli(), "cluster export").bytes())?;
+                run(&new, &format!("apply {}", file.display()))
+                    .exits(4)
+                    .says(&["--allow-id-overlap"]);
+                done(&north.cli(), "schema delete north-value --yes");
+                done(&north.cli(), "schema delete north-value --permanent --yes");
+
+                done(&new, &import(east));
+                assert!(done(&new, "schema show east-value").text().contains("long"));
+                done(&new, "mirror start north --allow-id-overlap");
+                eventually("the schema", || {
+                    Ok(done(&new, "schema list").text().contains("north-key"))
+                })
+            })
+        })
     })
 }

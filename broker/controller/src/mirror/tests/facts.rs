@@ -1,4 +1,4 @@
-//! What feature level 5 stores.
+//! The facts that the metadata stores of mirrors.
 
 use tidemark_protocol::{
     LeaderEpoch, Offset,
@@ -9,7 +9,7 @@ use super::*;
 use crate::{
     command::AlterTopic,
     is_recovery_between,
-    mirror::facts::{EPOCH_MARGIN, FactChange, PromotedAt, Seal},
+    mirror::facts::{Clearance, EPOCH_MARGIN, FactChange, IdGuard, PromotedAt, Seal},
 };
 
 impl Standby {
@@ -132,4 +132,20 @@ fn an_adopted_topic_gets_its_retention_back_unless_it_has_caught_up() {
         assert_eq!(retention(&standby).is_none(), has_caught_up);
         assert_eq!(standby.image.mirrors.facts.all(), vec![]);
     }
+}
+
+#[test]
+fn the_guard_of_schema_ids_needs_level_6_and_survives_a_snapshot() {
+    let mut standby = Standby::new(&[]);
+    let withhold =
+        || FactChange::Clearance { mirror: EAST.to_owned(), clearance: Clearance::Withheld };
+    assert_eq!(standby.image.has_mirror_change(&ChangeMirror::Facts(withhold())), Ok(true));
+    standby.commit(&[Record::LevelRaised { level: FeatureLevel::V6 }]);
+    standby.note(FactChange::AllowIdOverlap { mirror: EAST.to_owned() });
+    standby.note(withhold());
+    let opened = Image::from_snapshot(&standby.image.to_snapshot()).unwrap();
+    assert_eq!(
+        opened.id_guard(EAST),
+        IdGuard { clearance: Clearance::Withheld, allows_overlap: true }
+    );
 }

@@ -1,6 +1,6 @@
 //! Records that have come without their schemas, and the registries that they meet later.
 
-use tidemark_coordinator::registry::{Origins, Plan, Reach};
+use tidemark_coordinator::registry::{Origins, Overlap, Plan, Reach};
 use tidemark_protocol::{messages::StoreCall, subject::claim::Claim};
 
 use super::{ORIGINS, Registry};
@@ -25,7 +25,7 @@ fn with_claim(origin: u64, max_id: u32) -> Registry {
 }
 
 fn plan(here: &mut Registry, source: &mut Registry) -> Plan {
-    here.catalog().plan(&source.catalog(), ORIGINS, |_| Reach::Everything)
+    here.catalog().plan(&source.catalog(), ORIGINS, Overlap::Refused, |_| Reach::Everything)
 }
 
 fn unlisted(here: &mut Registry, source: &mut Registry) -> Vec<u32> {
@@ -57,9 +57,12 @@ fn a_claim_of_the_source_conflicts_unless_it_is_for_this_cluster() {
 fn a_claim_here_takes_only_the_schemas_of_its_own_cluster() {
     let mut source = with_schemas(&[1, 2]);
     let refused = plan(&mut with_claim(THIRD, 1), &mut source);
-    assert_eq!(Vec::from_iter(refused.id_conflicts.iter().map(|it| it.id)), [1]);
+    assert_eq!(Vec::from_iter(refused.claim_conflicts.iter().map(|it| it.id)), [1]);
     assert_eq!(Vec::from_iter(refused.additions.iter().map(|it| it.0.id)), [2]);
     assert_eq!(plan(&mut with_claim(ORIGINS.source, 1), &mut source).additions.len(), 2);
+    let here = with_claim(THIRD, 1).catalog();
+    let allowed = here.plan(&source.catalog(), ORIGINS, Overlap::Allowed, |_| Reach::Everything);
+    assert_eq!(allowed.additions.len(), 2);
 }
 
 #[test]
@@ -81,4 +84,32 @@ fn what_is_not_copied_is_claimed_for_its_own_cluster() {
         here.call(StoreCall::Direct(claim.reservation())).unwrap();
     }
     assert_eq!(missing(&mut here, ORIGINS), []);
+}
+
+#[test]
+fn unknown_schemas_are_claimed_in_each_block_that_feeds_the_source() {
+    let marker = |origin, block: u32| Claim { origin, max_id: block * 1_000_000 };
+    let mut source = with_claim(THIRD, 1_000_000);
+    source.reserve(2_000_000);
+    let mut here = with_schemas(&[]);
+    here.reserve(3_000_000);
+    for claim in here.catalog().missing_claims(&source.catalog(), ORIGINS) {
+        here.call(StoreCall::Direct(claim.reservation())).unwrap();
+    }
+    let blocks = [marker(ORIGINS.source, 0), marker(ORIGINS.source, 2), marker(THIRD, 1)];
+    assert_eq!(here.catalog().open_claims(ORIGINS.source), blocks.map(Claim::whole_block));
+}
+
+#[test]
+fn only_schemas_and_claims_from_elsewhere_can_conflict_later() {
+    let mut source = with_schemas(&[1, 2]);
+    let mut here = with_schemas(&[]);
+    here.follow(&mut source, Reach::Everything);
+    let mut can_conflict =
+        |here: &mut Registry| here.catalog().has_ids_beside(&source.catalog(), ORIGINS);
+    assert!(!can_conflict(&mut here));
+    here.register("b", 3);
+    assert!(can_conflict(&mut here));
+    assert!(!can_conflict(&mut with_claim(ORIGINS.source, 5)));
+    assert!(can_conflict(&mut with_claim(THIRD, 5)));
 }

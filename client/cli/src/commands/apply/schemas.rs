@@ -10,7 +10,10 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tidemark_client::{Admin, AdminError, ErrorCode};
 use tidemark_protocol::{
     messages::{RegistryCall, SchemaDefinition, SchemaVersion, VersionFilter},
-    subject::{context_of, qualified, split, transfer},
+    subject::{
+        context_of, qualified, split,
+        transfer::{self, VersionKey},
+    },
 };
 
 use self::settings::Scopes;
@@ -22,7 +25,7 @@ use super::{
     wanted::{Defined, Subject, Wanted},
 };
 use crate::{
-    commands::schema::{Entry, all_settings, first_taken},
+    commands::schema::{Conflict, Entry, Provenance, all_settings, first_conflict},
     exit::{CliError, Exit},
 };
 
@@ -38,7 +41,11 @@ fn conflict(at: &Origin, why: &str) -> CliError {
 }
 
 /// The steps for the registry, each after those that it refers to.
-pub(super) async fn plan(admin: &Admin, wanted: &Wanted) -> Result<Vec<Step>, CliError> {
+pub(super) async fn plan(
+    admin: &Admin,
+    wanted: &Wanted,
+    provenance: &Provenance,
+) -> Result<Vec<Step>, CliError> {
     if wanted.subjects.is_empty() {
         return Ok(Vec::new());
     }
@@ -51,7 +58,8 @@ pub(super) async fn plan(admin: &Admin, wanted: &Wanted) -> Result<Vec<Step>, Cl
     }
     require_visible(admin, wanted, &listed).await?;
     let (scopes, mut steps) = Scopes::plan(all_settings(admin).await?, wanted);
-    steps.extend(imports(admin, wanted, &listed).await?);
+    require_free_ids(admin, wanted, provenance).await?;
+    steps.extend(imports(wanted, &listed)?);
     steps.extend(registrations(admin, wanted, &listed, &scopes).await?);
     let deletions = deletions(admin, wanted, &listed, &steps).await?;
     steps.extend(deletions);
@@ -137,15 +145,38 @@ async fn deletions(
     Ok(ordered.into_iter().flatten().map(deletion).collect())
 }
 
-async fn imports(admin: &Admin, wanted: &Wanted, listed: &Listed) -> Result<Vec<Step>, CliError> {
+/// The versions that have an id in the files.
+fn pinned(wanted: &Wanted) -> BTreeMap<VersionKey, &Defined<Entry>> {
     let pinned = wanted.subjects.values().flat_map(|subject| &subject.value.pinned);
-    let pinned: BTreeMap<_, _> = pinned.map(|it| (it.value.key(), it)).collect();
+    pinned.map(|entry| (entry.value.key(), entry)).collect()
+}
+
+async fn require_free_ids(
+    admin: &Admin,
+    wanted: &Wanted,
+    provenance: &Provenance,
+) -> Result<(), CliError> {
+    let pinned = pinned(wanted);
     let entries: Vec<Entry> = pinned.values().map(|it| it.value.clone()).collect();
-    if let Some(SchemaVersion { subject, version, id, .. }) = first_taken(admin, &entries).await? {
-        let at = &pinned[&(subject.clone(), *version)].at;
-        return Err(conflict(at, &format!("id {id} belongs to another schema in this cluster"))
-            .with_hint("correct the file, or remove `id` and `version` if no record has that id"));
-    }
+    let (version, why, hint) = match first_conflict(admin, &entries, provenance).await? {
+        None => return Ok(()),
+        Some(Conflict::Taken(version)) => (
+            version,
+            "belongs to another schema in this cluster",
+            "correct the file, or remove `id` and `version` if no record has that id",
+        ),
+        Some(Conflict::Claimed(version)) => (
+            version,
+            "may be used by records that were copied without their schema",
+            "add --allow-id-overlap if this is their schema; otherwise remove `id` and `version`",
+        ),
+    };
+    let at = &pinned[&(version.subject.clone(), version.version)].at;
+    Err(conflict(at, &format!("id {} {why}", version.id)).with_hint(hint))
+}
+
+fn imports(wanted: &Wanted, listed: &Listed) -> Result<Vec<Step>, CliError> {
+    let pinned = pinned(wanted);
     let mut missing = BTreeSet::new();
     let mut by_id = BTreeMap::new();
     for (key @ (subject, number), Defined { value: entry, at }) in &pinned {

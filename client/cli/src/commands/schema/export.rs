@@ -30,6 +30,7 @@ pub(crate) struct ExportArgs {}
 
 pub(super) async fn run(admin: &Admin, ExportArgs {}: &ExportArgs) -> Result<Exit, CliError> {
     let mut snapshot = Snapshot::new();
+    snapshot.cluster_id = Some(admin.metadata(Some(Vec::new())).await?.cluster_id);
     let Versions { entries, is_complete } = all_versions(admin).await?;
     snapshot.versions = entries.into_iter().map(Into::into).collect();
     snapshot.max_ids.extend(admin.registry(RegistryCall::Contexts).await?.contexts);

@@ -22,6 +22,7 @@ use tidemark_protocol::{
 };
 
 use super::{
+    conflicts::{Conflict, Provenance, first_conflict},
     remote,
     snapshot::{Entry, Snapshot},
 };
@@ -64,6 +65,10 @@ pub(crate) struct ImportArgs {
     /// Put the source's default context into this one, if its ids are taken here
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
+
+    /// Also import ids that copied records may name, because the source is their registry or they name none
+    #[arg(long)]
+    allow_id_overlap: bool,
 }
 
 #[derive(Default, Serialize)]
@@ -117,12 +122,23 @@ pub(super) async fn run(
     let context = args.context.as_ref().map(|name| format!(":.{}:", name.trim_matches([':', '.'])));
     let context = subject::scope(&context.unwrap_or_default())
         .map_err(|failure| CliError::usage(failure.message))?;
-    let report = import(admin, snapshot, &context).await?;
+    let provenance = if args.allow_id_overlap {
+        Provenance::Vouched
+    } else {
+        let claims = Claim::all(&snapshot.max_ids);
+        Provenance::Registry { cluster_id: snapshot.cluster_id.clone(), claims }
+    };
+    let report = import(admin, snapshot, &context, &provenance).await?;
     session.output.print(&report)?;
     Ok(if report.problems.is_empty() { Exit::Success } else { Exit::Partial })
 }
 
-async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Imported, CliError> {
+async fn import(
+    admin: &Admin,
+    snapshot: Snapshot,
+    context: &str,
+    provenance: &Provenance,
+) -> Result<Imported, CliError> {
     let mut report = omissions(&snapshot);
     let mut entries = Vec::new();
     let status = Status::new();
@@ -136,7 +152,7 @@ async fn import(admin: &Admin, snapshot: Snapshot, context: &str) -> Result<Impo
     }
     report.subjects =
         entries.iter().map(|entry| &entry.version.subject).collect::<BTreeSet<_>>().len() as u64;
-    require_free_ids(admin, &entries).await?;
+    require_free_ids(admin, &entries, provenance).await?;
     // First, so that no registration takes one of the ids meanwhile.
     for (its, max_id) in max_ids {
         // A claim is about the default context, which these schemas do not enter.
@@ -199,45 +215,31 @@ fn omissions(snapshot: &Snapshot) -> Imported {
 }
 
 /// Records with an id that is taken would be decoded with the wrong schema, so nothing is imported then.
-async fn require_free_ids(admin: &Admin, entries: &[Entry]) -> Result<(), CliError> {
-    let Some(SchemaVersion { subject, id, .. }) = first_taken(admin, entries).await? else {
-        return Ok(());
-    };
-    let message =
-        format!("nothing was imported: id {id} of {subject} belongs to another schema here");
-    Err(CliError::error(message)
-        .with_hint("add --context NAME to import into a separate space of ids"))
-}
-
-/// The first version whose id belongs to another schema in this cluster.
-pub(crate) async fn first_taken<'a>(
+async fn require_free_ids(
     admin: &Admin,
-    entries: &'a [Entry],
-) -> Result<Option<&'a SchemaVersion>, AdminError> {
-    let used = admin.registry(RegistryCall::Contexts).await?.contexts;
-    let may_be_taken = entries.iter().filter(|Entry { version, .. }| {
-        used.iter().any(|(context, max_id)| {
-            context == context_of(&version.subject) && version.id <= *max_id
-        })
-    });
-    let reading = stream::iter(may_be_taken).map(async |entry| {
-        let SchemaVersion { subject, id, .. } = &entry.version;
-        (entry, admin.schema(SchemaKey::Id(*id), context_of(subject)).await)
-    });
-    let mut reading = reading.buffered(IMPORTS_IN_FLIGHT);
-    while let Some((entry, found)) = reading.next().await {
-        match found {
-            Ok(stored)
-                if stored.id.context == context_of(&entry.version.subject)
-                    && entry.differs_from(&stored) =>
-            {
-                return Ok(Some(&entry.version));
-            }
-            Err(error) if error.code() != Some(ErrorCode::UnknownSchema) => return Err(error),
-            _ => {}
+    entries: &[Entry],
+    provenance: &Provenance,
+) -> Result<(), CliError> {
+    match first_conflict(admin, entries, provenance).await? {
+        None => Ok(()),
+        Some(Conflict::Taken(SchemaVersion { subject, id, .. })) => {
+            let message = format!(
+                "nothing was imported: id {id} of {subject} belongs to another schema here"
+            );
+            Err(CliError::error(message)
+                .with_hint("add --context NAME to import into a separate space of ids"))
+        }
+        Some(Conflict::Claimed(SchemaVersion { subject, id, .. })) => {
+            let message = format!(
+                "nothing was imported: records that were copied without their schema may use id {id} of \
+                 {subject}, and the source is not known to be their registry"
+            );
+            Err(CliError::error(message).with_hint(
+                "add --allow-id-overlap if it is, or if those records name none of its ids; otherwise add \
+                 --context NAME",
+            ))
         }
     }
-    Ok(None)
 }
 
 /// Divides the versions so that a stage has references only to earlier ones.

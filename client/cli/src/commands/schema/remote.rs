@@ -36,6 +36,7 @@ pub(super) async fn read(url: &str, ca: Option<&Path>) -> Result<Snapshot, CliEr
     let (contents, mut snapshot) = (remote.read(show).await.map_err(explain)?, Snapshot::new());
     (snapshot.max_ids, snapshot.settings) = (contents.max_ids, contents.settings);
     (snapshot.versions, snapshot.empty_subjects) = (contents.versions, contents.empty_subjects);
+    snapshot.cluster_id = remote.cluster_id().await;
     Ok(snapshot)
 }
 

@@ -14,6 +14,8 @@ const FORMAT: &str = "tidemark/schemas/1";
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Snapshot {
     format: String,
+    /// The cluster whose registry this is. Release 0.5.0 and some other registries do not tell it.
+    pub(super) cluster_id: Option<String>,
     /// By context.
     pub(super) max_ids: BTreeMap<String, u32>,
     /// By subject or context; the registry's under the empty name.

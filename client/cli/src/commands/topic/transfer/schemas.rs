@@ -21,7 +21,7 @@ use tidemark_protocol::{
 
 use super::{Item, Portion, origin::Origin};
 use crate::{
-    commands::schema::{Entry, first_taken, import_one},
+    commands::schema::{Conflict, Entry, Provenance, first_conflict, import_one},
     exit::{CliError, Exit},
     format::{output, progress::Status, quantity},
 };
@@ -208,13 +208,15 @@ pub(in crate::commands::topic) async fn register(
     let listing = list(admin).await?;
     require_free(unreadable_ids, &AssignedIds::from(&listing))?;
     let here = listing.versions;
-    require_no_conflict(admin, &wanted, &here).await?;
-    let origin = origin_of(source_cluster_id);
+    let is_own = admin.metadata(Some(Vec::new())).await?.cluster_id == source_cluster_id;
+    let source = Provenance::of_cluster(Some(source_cluster_id.to_owned()));
+    require_no_conflict(admin, &wanted, &here, if is_own { &Provenance::Vouched } else { &source })
+        .await?;
     let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
-    if admin.metadata(Some(Vec::new())).await?.cluster_id != source_cluster_id {
-        require_unclaimed(&wanted, &here, &contexts, origin)?;
+    if !is_own && let Some(version) = first_skipped(&wanted, &here, &contexts) {
+        return Err(claimed(version));
     }
-    reserve(admin, unreadable_ids, &contexts, origin).await?;
+    reserve(admin, unreadable_ids, &contexts, origin_of(source_cluster_id)).await?;
     wanted.retain(|entry| !here.contains_key(&entry.key()));
     let has_schema = |Entry { version, .. }: &Entry| {
         let context = context_of(&version.subject);
@@ -260,38 +262,34 @@ fn require_free(unreadable_ids: &BTreeSet<u32>, assigned: &AssignedIds) -> Resul
     ))
 }
 
-/// `contexts` has the claims of the destination, and `origin` stands for the source.
-fn require_unclaimed(
-    wanted: &[Entry],
+/// The first version whose id is unclaimed, and in a block that a mirror or a restore has skipped for its
+/// source. The records of a running mirror can precede their schema, and release 0.5.0 claims nothing.
+fn first_skipped<'a>(
+    wanted: &'a [Entry],
     here: &BTreeMap<VersionKey, SchemaVersion>,
     contexts: &[(String, u32)],
-    origin: u64,
-) -> Result<(), CliError> {
+) -> Option<&'a SchemaVersion> {
     let in_default_context = |it: &&SchemaVersion| context_of(&it.subject).is_empty();
     let known: BTreeSet<_> = here.values().filter(in_default_context).map(|it| it.id).collect();
-    let claims =
-        contexts.iter().filter_map(|(context, max_id)| Claim::of_context(context, *max_id));
-    let claims: Vec<_> = claims.collect();
+    let claims = Claim::all(contexts.iter().map(|(context, max_id)| (context, max_id)));
     let reserved = contexts.iter().find(|(context, _)| context.is_empty());
     let own_block = reserved.map_or(0, |(_, max_id)| block_of(*max_id));
-    let is_claimed = |id: u32| {
-        let mut covering = claims.iter().filter(|claim| claim.covers(id)).peekable();
-        // A mirror or a restore has skipped the blocks of its source, whose records can precede their schema.
-        let is_skipped = covering.peek().is_none() && id <= own_block;
-        !known.contains(&id) && (is_skipped || covering.any(|claim| claim.origin != origin))
+    let is_skipped = |id: u32| {
+        id <= own_block && !known.contains(&id) && !claims.iter().any(|claim| claim.covers(id))
     };
     let mut versions = wanted.iter().map(|entry| &entry.version).filter(in_default_context);
-    let Some(SchemaVersion { subject, id, .. }) = versions.find(|it| is_claimed(it.id)) else {
-        return Ok(());
-    };
+    versions.find(|version| is_skipped(version.id))
+}
+
+fn claimed(SchemaVersion { subject, id, .. }: &SchemaVersion) -> CliError {
     let message = format!(
         "nothing was changed: records of another cluster may use schema id {id} of {subject:?} in the \
          destination cluster, so consumers would decode those wrongly"
     );
-    Err(CliError::new(Exit::Conflict, message).with_hint(
+    CliError::new(Exit::Conflict, message).with_hint(
         "if those records share the source's registry, run `tidemark schema import` for it there first; \
          otherwise encode the records again with `tidemark consume --decode` and `tidemark produce --schema`",
-    ))
+    )
 }
 
 /// Keeps later registrations and the schemas of other clusters from taking these ids.
@@ -342,12 +340,17 @@ async fn require_no_conflict(
     admin: &Admin,
     wanted: &[Entry],
     here: &BTreeMap<VersionKey, SchemaVersion>,
+    provenance: &Provenance,
 ) -> Result<(), CliError> {
-    if let Some(SchemaVersion { subject, id, .. }) = first_taken(admin, wanted).await? {
-        return Err(conflict(format!(
-            "nothing was changed: schema id {id} of {subject:?} means another schema in the \
-             destination cluster, so consumers would decode the records wrongly"
-        )));
+    match first_conflict(admin, wanted, provenance).await? {
+        Some(Conflict::Taken(SchemaVersion { subject, id, .. })) => {
+            return Err(conflict(format!(
+                "nothing was changed: schema id {id} of {subject:?} means another schema in the \
+                 destination cluster, so consumers would decode the records wrongly"
+            )));
+        }
+        Some(Conflict::Claimed(version)) => return Err(claimed(version)),
+        None => {}
     }
     let other = |entry: &Entry| here.get(&entry.key()).filter(|it| it.id != entry.version.id);
     let Some(SchemaVersion { subject, version, .. }) = wanted.iter().find_map(other) else {
