@@ -36,6 +36,8 @@ use crate::{copies::Copies, dial::Protection, peer::Peer};
 
 /// How long a node may take to say who it is.
 const IDENTITY_TIMEOUT: Duration = Duration::from_secs(1);
+/// The kind of the error if another node of the cluster answers at an address.
+const OTHER_NODE: io::ErrorKind = io::ErrorKind::AddrInUse;
 
 /// A connection to a node, and the pushes that come over it.
 pub(crate) type Connected = (Peer, mpsc::Receiver<Frame>);
@@ -163,20 +165,30 @@ impl Addresses {
         found.into_iter().flatten().flatten().map(|address| address.ip().to_canonical()).collect()
     }
 
-    /// A new connection to a node.
+    /// A new connection to a node. Where another node answers, it goes on to the next address at once, since
+    /// the caller may not try again for minutes.
     pub async fn connect(&self, tasks: &Tasks, node: NodeId) -> Result<Connected, Failure> {
-        let unreachable = |why: String| {
-            Failure::new(ErrorCode::NotReady, format!("node {node} cannot be reached: {why}"))
-        };
-        let address = self.of(node);
-        let address =
-            address.ok_or_else(|| unreachable("its address is not in the metadata".to_owned()))?;
-        let outcome = match Box::pin(self.check_controllers(tasks, node, &address)).await {
-            Ok(()) => self.connect_verified(tasks, node, &address).await,
-            Err(error) => Err(error),
-        };
-        self.attempted(node, &address, outcome.is_ok());
-        outcome.map_err(|error| unreachable(format!("{address}: {error}")))
+        let mut why = "its address is not in the metadata".to_owned();
+        let mut tried = Vec::new();
+        while let Some(address) = self.of(node).filter(|address| !tried.contains(address)) {
+            let outcome = match Box::pin(self.check_controllers(tasks, node, &address)).await {
+                Ok(()) => self.connect_verified(tasks, node, &address).await,
+                Err(error) => Err(error),
+            };
+            self.attempted(node, &address, outcome.is_ok());
+            let error = match outcome {
+                Ok(connected) => return Ok(connected),
+                Err(error) => error,
+            };
+            if tried.is_empty() {
+                why = format!("{address}: {error}");
+            }
+            if error.kind() != OTHER_NODE {
+                break;
+            }
+            tried.push(address);
+        }
+        Err(Failure::new(ErrorCode::NotReady, format!("node {node} cannot be reached: {why}")))
     }
 
     fn attempted(&self, node: NodeId, address: &str, has_connected: bool) {
@@ -242,7 +254,7 @@ impl Addresses {
             if let Some(hints) = self.hints().get_mut(&node) {
                 hints.is_displaced = true;
             }
-            return Err(io::Error::other(format!("node {other} answers there")));
+            return Err(io::Error::new(OTHER_NODE, format!("node {other} answers there")));
         }
         Ok((peer, pushes))
     }
