@@ -90,6 +90,16 @@ impl Tiers {
         }
     }
 
+    /// Gives the open transactions of one partition their outcomes in the cut, at which its restore ends.
+    pub fn end_at_cut(&mut self, id: TopicPartition, cut: &ConsistentCut) {
+        let Some((archive, position)) = self.archives.get_mut(&id).zip(cut.position(id)) else {
+            return;
+        };
+        for batch in archive.batches.iter_mut().filter(|batch| batch.is_open_at(position.end)) {
+            batch.is_aborted = !batch.is_restored(cut, position.end);
+        }
+    }
+
     /// Checks a restored offset of a group, after [`Self::rewind`].
     pub fn has_no_later_outputs(
         &self,

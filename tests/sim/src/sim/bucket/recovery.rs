@@ -34,6 +34,7 @@ impl World {
                 gaps: Vec::new(),
                 is_beyond_history: false,
                 is_expired_cut: false,
+                is_at_cut: false,
             })?;
         }
         self.core.figures.check("backups after a forced recovery");

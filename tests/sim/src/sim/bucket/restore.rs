@@ -56,6 +56,7 @@ pub(super) struct Restored {
     pub(super) is_beyond_history: bool,
     /// It ends at a cut whose state the backup no longer has. B25 checks that this is reported.
     pub(super) is_expired_cut: bool,
+    pub(super) is_at_cut: bool,
 }
 
 impl World {
@@ -261,6 +262,11 @@ impl World {
             require(end == offsets.end && (start == offsets.start || expires), "B12", || {
                 format!("{from} is restored with {start}..{end}; the bucket has {offsets:?}")
             })?;
+            // A restore of the newest state, or by time, can end at the cut in single partitions.
+            let backup = self.backup();
+            if let Some(cut) = backup.restored.cut.as_ref().filter(|_| planned.is_at_cut) {
+                backup.tiers.end_at_cut(from, cut);
+            }
             restored.push(planned);
         }
         Ok(restored)
@@ -309,7 +315,16 @@ impl World {
         let gaps = gaps(&backup.entries(&plan)?);
         let is_expired_cut =
             plan.is_at_cut && plan.history_ms.is_some() && backup.restored.at_ms().is_some();
-        Ok(Restored { source: from, id, offsets, markers, gaps, is_beyond_history, is_expired_cut })
+        Ok(Restored {
+            source: from,
+            id,
+            offsets,
+            markers,
+            gaps,
+            is_beyond_history,
+            is_expired_cut,
+            is_at_cut: plan.is_at_cut,
+        })
     }
 
     pub(super) fn has_retention(&mut self, id: TopicPartition) -> bool {
