@@ -175,6 +175,9 @@ async fn start(
 ) -> Result<(), Failure> {
     ensure(&mirrors.node, GROUPS, tidemark_node::TIMEOUT_MS_MAX).await?;
     schema_ids::reserve(mirrors, &schemas.catalog, true).await?;
+    if schemas.is_unread {
+        schema_ids::claim_unknown(mirrors, &client.cluster.id).await?;
+    }
     let is_new = mirrors.node.image().mirror(name).is_none();
     let mirror = name.to_owned();
     let cluster_id = client.cluster.id.clone();

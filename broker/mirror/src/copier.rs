@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep_until};
 
 pub(super) use self::copy::Copy;
 use self::{
+    clearance::SourceIds,
     copy::{Ticket, standing},
     jobs::Event,
     round::{Outcome, Part, Round},
@@ -93,6 +94,7 @@ struct Copier<'a> {
     /// When a broker that copies nothing next asks for the source's brokers.
     look_at: Instant,
     audits: usize,
+    source_ids: SourceIds,
     links: BTreeMap<i32, Link>,
     /// This broker's share of the throttle in bytes per second, and until when it is used up.
     rate: watch::Sender<Option<u64>>,
@@ -122,6 +124,7 @@ pub(crate) async fn run(mirrors: &Mirrors, name: &str) {
         is_outdated: true,
         look_at: now + METADATA_PAUSES.1,
         audits: 0,
+        source_ids: SourceIds::default(),
         links: BTreeMap::new(),
         rate: watch::Sender::new(None),
         paid_at: now,
@@ -256,7 +259,8 @@ impl Copier<'_> {
             (Some((leader, wanted)), _) if self.cluster.brokers.contains_key(&leader) => {
                 let is_anonymous = state.source_id.is_none() || wanted.leader_epoch < 0;
                 let (ticket, witness) = (copy.ticket(), machine.witness(wanted.leader_epoch));
-                return Some((leader, Part { ticket, wanted, witness, is_anonymous }));
+                let cleared_end = copy.cleared_end;
+                return Some((leader, Part { ticket, wanted, witness, is_anonymous, cleared_end }));
             }
             (_, Some(problem)) => problem,
             (Some(_), None) => "it has no leader at the source",
@@ -297,6 +301,7 @@ impl Copier<'_> {
             asked_ms: self.mirrors.node.clock.wall_ms(),
             due_at: free_at.max(self.paid_at),
             session: std::mem::take(&mut link.session),
+            source_ids: self.source_ids,
         };
         let (origin, connection) = (Origin::of(mirror), link.connection.take());
         self.jobs
@@ -428,12 +433,14 @@ impl Copier<'_> {
         let (mut copies, mut appends, mut bytes) = (lock(&state.copies), Vec::new(), 0);
         let image = self.mirrors.node.image();
         self.counter += 1;
-        for (Part { ticket, wanted, is_anonymous, .. }, outcome) in
+        self.source_ids = round.source_ids;
+        for (Part { ticket, wanted, is_anonymous, cleared_end, .. }, outcome) in
             round.parts.into_iter().zip(outcomes)
         {
             let id = ticket.view.id;
             let Some(copy) = copies.get_mut(&id).filter(|copy| copy.has(&ticket)) else { continue };
             self.is_outdated |= matches!(outcome, Outcome::Failed(_));
+            copy.cleared_end = cleared_end;
             if outcome.bytes() > 0 {
                 copy.served = self.counter;
             }

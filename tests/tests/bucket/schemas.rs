@@ -317,3 +317,31 @@ fn the_ids_that_a_restored_topic_lacks_are_claimed_in_the_next_restore() -> Resu
         Ok(())
     })
 }
+
+#[test]
+fn the_newest_records_may_name_ids_that_the_backup_lacks() -> Result<()> {
+    let store = Store::new()?;
+    let source = store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, "topic create orders");
+        done(&cli, "produce orders --value first");
+        sync(&cli);
+        cluster_id(&cli)
+    })?;
+    let restore = format!("topic restore orders --from {source} --latest");
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        done(&cli, &restore);
+        assert_eq!(register(&cli, "new")?, 1_000_001);
+        Ok(())
+    })?;
+    store.with(1, |cluster| {
+        let cli = cluster.cli();
+        register(&cli, "early")?;
+        for line in [&restore, &format!("cluster restore {source} --latest --yes")] {
+            run(&cli, line).exits_among(&[1, 4]).says(&["already assigned schema id 1"]);
+        }
+        done(&cli, &format!("{restore} --allow-id-overlap"));
+        Ok(())
+    })
+}

@@ -117,13 +117,8 @@ impl<'a> SourceIds<'a> {
 
     async fn require_unused(&self, newest: Option<&Backup>, lost: &LostIds) -> Result<(), Failure> {
         let Some(Backup { state, .. }) = newest else {
-            if self.here.iter().any(|(_, max_id)| *max_id > 0) {
-                self.restore.report.warn(format!(
-                    "if the source registered its first schemas after its last backup, {CONSEQUENCE}, \
-                     because this cluster has assigned ids already"
-                ));
-            }
-            return Ok(());
+            let cure = "restore a consistent cut, or into a cluster without schemas";
+            return require_later_free(self.restore, &Backup::default(), cure).await;
         };
         let taken = self.taken(state).await?;
         let later =
@@ -147,6 +142,26 @@ pub(super) async fn claim_missing(
         call(restore, claim.reservation()).await?;
     }
     Ok(())
+}
+
+/// Fails if restored records can be newer than the backup of their registry, and the source's next ids are
+/// taken here.
+pub(super) async fn require_later_free(
+    restore: &Restore<'_>,
+    newest: &Backup,
+    cure: &str,
+) -> Result<(), Failure> {
+    if newest.is_complete(restore) {
+        return Ok(());
+    }
+    let Some(id) = catalog(restore).await?.threatened_id(&(&newest.state).into()) else {
+        return Ok(());
+    };
+    let message = format!(
+        "{CONSEQUENCE}: this cluster has already assigned schema id {id}, and the source may have used it \
+         after the last backup of its schemas; {cure}"
+    );
+    Err(Failure::new(ErrorCode::RegistryForbids, message))
 }
 
 /// Keeps the ids for the source that it may have assigned after the last backup of its registry.

@@ -23,7 +23,7 @@ use super::{
     internal::{AsOf, Reader},
     plan::Basis,
     receipts::Items,
-    schema_ids::{SourceIds, Taken, claim_later, claim_missing},
+    schema_ids::{SourceIds, Taken, claim_later, claim_missing, require_later_free},
     topics::restored_as,
     verdict::Internal,
 };
@@ -37,9 +37,17 @@ const WHAT: &str = "the schemas";
 const IMPORTED: &str = "imported-schemas";
 
 /// What can be read of a registry's backup.
+#[derive(Default)]
 pub(super) struct Backup {
     pub(super) state: RegistryState,
     pub(super) is_damaged: bool,
+}
+
+impl Backup {
+    /// Whether it has every id that a restored record can name. Only a consistent cut shows that.
+    pub(super) fn is_complete(&self, restore: &Restore<'_>) -> bool {
+        !self.is_damaged && restore.plan.consistent().is_some()
+    }
 }
 
 /// Reports what [`restore`] would find, and changes nothing.
@@ -74,8 +82,7 @@ pub(crate) async fn restore(restore: &Restore<'_>, items: &mut Items<'_>) -> Res
         backup = read(restore, as_of).await?;
     }
     let Some(Backup { state, .. }) = backup else {
-        // Only a consistent cut shows that no record is newer than the source's first schema.
-        if restore.plan.consistent().is_none() && !restore.is_own_backup() {
+        if !Backup::default().is_complete(restore) && !restore.is_own_backup() {
             claim_later(restore, &RegistryState::default()).await?;
         }
         return Ok(0);
@@ -90,15 +97,20 @@ pub(super) async fn restore_of_topics(
     restore: &Restore<'_>,
     topics: &[(&CatalogTopic, &str)],
 ) -> Result<(), Failure> {
-    let Some(Backup { state, is_damaged }) = read(restore, AsOf::NEWEST).await? else {
+    let newest = read(restore, AsOf::NEWEST).await?;
+    if newest.is_none() && Backup::default().is_complete(restore) {
         return Ok(());
-    };
+    }
+    let newest = newest.unwrap_or_default();
+    let state = &newest.state;
     let ids = SourceIds::load(restore).await?;
-    let taken = ids.taken(&state).await?;
+    let taken = ids.taken(state).await?;
     if !topics.is_empty() && !restore.request.allows_id_overlap {
         require_none(&taken)?;
+        let cure = "add --allow-id-overlap if no record of the topic names such an id";
+        require_later_free(restore, &newest, cure).await?;
     }
-    ids.take_free(&state).await?;
+    ids.take_free(state).await?;
     for reservation in state.configuration().0 {
         let what =
             || "schemas that are registered later may get ids of the restored records".to_owned();
@@ -110,7 +122,7 @@ pub(super) async fn restore_of_topics(
         let is_repeated = restored_as(&restore.broker.image(), name, source.id).is_some();
         // Versions may have been deleted since, and the newest records may use later ones than the cut has.
         let earlier = read_with(restore, source).await?;
-        let states = earlier.iter().map(|backup| &backup.state).chain([&state]);
+        let states = earlier.iter().map(|backup| &backup.state).chain([state]);
         let imports: Vec<_> =
             states.flat_map(|state| state.imports_of_topic(&source.name, name)).collect();
         let mut seen = BTreeSet::new();
@@ -149,9 +161,9 @@ pub(super) async fn restore_of_topics(
              that use no live version of TOPIC-key or TOPIC-value can be decoded wrongly"
         ));
     }
-    claim_missing(restore, &state).await?;
-    if is_damaged || restore.plan.consistent().is_none() {
-        claim_later(restore, &state).await?;
+    claim_missing(restore, state).await?;
+    if !newest.is_complete(restore) {
+        claim_later(restore, state).await?;
     }
     items.store().await
 }

@@ -118,9 +118,12 @@ pub struct IdGuard {
 /// Which records a mirror may copy, by the last comparison of the two registries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Clearance {
-    /// All: this cluster has no ids of its own, or the source's registry has no revisions.
+    /// All: the source's brokers cannot tell whether its registry has changed.
     #[default]
     Unlimited,
+    /// Those that were written while all ids of the source were below this one. All ids that mean something
+    /// else here are above it.
+    Below(u32),
     /// Those that were written while the source's registry had at most this revision.
     UpTo(u64),
     /// None, because an id has two meanings.

@@ -9,7 +9,7 @@ use tidemark_protocol::{
     messages::SchemaId,
     subject::{
         self,
-        claim::{Claim, block_of},
+        claim::{Claim, ID_BLOCK, block_of},
         context_of,
     },
 };
@@ -66,14 +66,39 @@ impl Catalog {
         !covering.is_empty() && covering.iter().all(|claim| claim.origin == origin)
     }
 
-    /// Whether any id has a meaning here that did not come from the source, so that the source can still give
-    /// it another one.
-    pub fn has_ids_beside(&self, source: &Self, origins: Origins) -> bool {
-        let is_own_schema = |(id, identity)| source.identities.get(id) != Some(identity);
-        let is_own_claim = |claim: &Claim| {
-            claim.origin != origins.source && !source.max_ids.contains_key(&claim.context())
+    /// The id that separates those of the source from all that have their meaning here from elsewhere. `None`:
+    /// they are mixed, so any new schema of the source can conflict.
+    pub fn boundary(&self, source: &Self, origins: Origins) -> Option<u32> {
+        let boundary = self.own_block();
+        let is_foreign_schema = |(id, identity): (&SchemaId, _)| {
+            id.id <= boundary && source.identities.get(id) != Some(identity)
         };
-        self.identities.iter().any(is_own_schema) || self.claims().iter().any(is_own_claim)
+        let known = source.claims().into_iter().chain(source.copies());
+        let known: BTreeSet<_> = known.map(|claim| claim.origin).chain([origins.source]).collect();
+        let is_foreign_claim =
+            |claim: &Claim| claim.max_id <= boundary && !known.contains(&claim.origin);
+        let is_mixed = source.max_id() >= boundary
+            || self.identities.iter().any(is_foreign_schema)
+            || self.claims().iter().any(is_foreign_claim);
+        (!is_mixed).then_some(boundary)
+    }
+
+    /// The last id before the block from which this registry assigns.
+    pub(super) fn own_block(&self) -> u32 {
+        block_of(self.max_ids.get("").copied().unwrap_or(0))
+    }
+
+    /// The ids of the default context that a mirror has copied, each as a claim of its source.
+    fn copies(&self) -> impl Iterator<Item = Claim> {
+        let versions =
+            self.versions.iter().filter(|((subject, _), _)| context_of(subject).is_empty());
+        versions.filter_map(|(_, value)| Some(Claim { origin: value.origin?, max_id: value.id }))
+    }
+
+    /// The lowest id of a schema here that is no copy from `source`.
+    pub fn first_id_beside(&self, source: u64) -> Option<u32> {
+        let others = self.versions.values().filter(|value| value.origin != Some(source));
+        others.map(|value| value.id).min()
     }
 
     /// The ids of schemas here that the source's records may use for a schema that the source does not list.
@@ -109,7 +134,9 @@ impl Catalog {
         let assigned = claim(source.max_ids.get("").copied().unwrap_or(0));
         let is_unclaimed = |id: &u32| !theirs.iter().any(|claim| claim.covers(*id));
         missing.extend(assigned.ids().rev().filter(is_unclaimed).find(lacks).map(claim));
-        missing.push(claim(block_of(assigned.max_id)));
+        // These only record whose the blocks are.
+        missing.push(claim(source.own_block()));
+        missing.extend(source.copies().filter(|claim| claim.origin != origins.here));
         for claim in theirs.iter().filter(|claim| claim.origin != origins.here) {
             let max_id = claim.ids().rev().find(lacks).unwrap_or(block_of(claim.max_id));
             missing.push(Claim { max_id, ..*claim });
@@ -120,10 +147,14 @@ impl Catalog {
     /// What to claim for records of `source` that may be newer than all that is known of its schemas: each
     /// block below this cluster's own in which the source, or a cluster that it copies, may assign ids.
     pub fn open_claims(&self, source: u64) -> Vec<Claim> {
-        let own_block = block_of(self.max_ids.get("").copied().unwrap_or(0));
-        // The first block leaves no trace until it has a schema.
-        let known = self.claims().into_iter().chain([Claim { origin: source, max_id: 0 }]);
-        self.unstored(known.filter(|claim| claim.max_id < own_block).map(Claim::whole_block))
+        let mut known = self.claims();
+        // A cluster that assigns from the first block may have left no claim.
+        let is_of_another =
+            known.iter().any(|claim| claim.origin == source && claim.max_id >= ID_BLOCK)
+                && known.iter().any(|claim| claim.max_id < ID_BLOCK);
+        known.extend((!is_of_another).then_some(Claim { origin: source, max_id: 0 }));
+        known.retain(|claim| claim.max_id < self.own_block());
+        self.unstored(known.into_iter().map(Claim::whole_block))
     }
 
     fn unstored(&self, claims: impl IntoIterator<Item = Claim>) -> Vec<Claim> {

@@ -46,7 +46,7 @@ pub struct Plan {
     pub own_versions: Vec<SchemaVersion>,
     /// The scopes that keep other settings than the source has.
     pub own_settings: Vec<String>,
-    /// The lowest id that is taken here, and that the source is about to assign.
+    /// See [`Catalog::threatened_id`].
     pub threatened_id: Option<u32>,
     /// The ids that are taken here, and that the source's records may use for a schema that it does not list.
     pub unlisted_ids: BTreeSet<SchemaId>,
@@ -62,7 +62,7 @@ impl Catalog {
         let needed = source.max_id().saturating_add(HEADROOM);
         let used = source.identities.keys().map(|it| it.id).max().unwrap_or(0);
         let is_near = source.max_id() < self.max_id().saturating_add(HEADROOM);
-        let is_above = block_of(self.max_ids.get("").copied().unwrap_or(0)) >= needed;
+        let is_above = self.own_block() >= needed;
         if is_above || !(is_first || is_near || used > self.max_id()) {
             return Ok(None);
         }
@@ -106,6 +106,13 @@ impl Catalog {
                 && reach(&key.0) != Reach::Additions
         });
         plan.own_versions = own.map(|(key, it)| version_of(key, *it)).collect();
+        plan.threatened_id = self.threatened_id(source);
+        plan.unlisted_ids = self.unlisted_ids(source, origins);
+        plan
+    }
+
+    /// The lowest id that is taken here, and that `source` assigns among its next ones.
+    pub fn threatened_id(&self, source: &Self) -> Option<u32> {
         let max_id = |context: &str| source.max_ids.get(context).copied().unwrap_or(0);
         let is_threatened = |id: &&SchemaId| {
             let last = block_of(max_id("")).max(max_id(&id.context));
@@ -113,9 +120,7 @@ impl Catalog {
             let is_shared = id.context.is_empty() || source.max_ids.contains_key(&id.context);
             !self.retired.contains(id) && is_next && is_shared
         };
-        plan.threatened_id = self.identities.keys().find(is_threatened).map(|it| it.id);
-        plan.unlisted_ids = self.unlisted_ids(source, origins);
-        plan
+        self.identities.keys().find(is_threatened).map(|it| it.id)
     }
 
     fn plan_settings(&self, source: &Self, reach: impl Fn(&str) -> Reach, plan: &mut Plan) {

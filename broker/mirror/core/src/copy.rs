@@ -219,6 +219,11 @@ impl PartitionCopy {
         Ok(())
     }
 
+    /// Notes the high watermark of a response whose records are not taken.
+    pub fn note_source_end(&mut self, high_watermark: Offset) {
+        self.source_end = Some(high_watermark);
+    }
+
     /// Takes the response to a fetch that was sent at `asked_ms` and has arrived at `now_ms`.
     pub fn fetched(
         &mut self,

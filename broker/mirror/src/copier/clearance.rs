@@ -1,7 +1,10 @@
 //! Holds fetched records until the schema ids that they can name have been compared with those here.
 //!
-//! A record's schema is registered before the record is written. So the revision that the source's registry has
-//! after a fetch covers all ids of the response, and the supervisor's [`Clearance`] of it releases them.
+//! Invariant: a record is appended only if the supervisor's [`Clearance`] covers a state that the source's
+//! registry had after the record was committed there. Producers register a schema first, and the source's own
+//! mirrors keep this invariant, so that state has the record's id or keeps it free.
+//!
+//! One check thus clears all records below the high watermarks of a response, and a backlog needs no more.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,53 +19,97 @@ use crate::connection::Connection;
 /// How long records are held before they are fetched again. The supervisor compares every two seconds.
 const HOLD_MAX: Duration = Duration::from_secs(5);
 
-/// The error says why the records of the last response on this connection must be dropped.
-pub(super) async fn obtain(
-    node: &Node,
-    mirror: &str,
-    connection: &mut Connection,
-) -> Result<(), String> {
-    let revision = match clearance(&node.image(), mirror) {
-        Clearance::Unlimited => return Ok(()),
-        Clearance::UpTo(cleared) => Some(source_revision(connection, cleared).await?),
-        Clearance::Withheld => None,
-    };
-    let has_verdict = |image: &Arc<Image>| match clearance(image, mirror) {
-        Clearance::Unlimited => true,
-        Clearance::UpTo(cleared) => revision.is_none_or(|revision| revision <= cleared),
-        Clearance::Withheld => false,
-    };
-    drop(timeout(HOLD_MAX, node.images.clone().wait_for(has_verdict)).await);
-    match clearance(&node.image(), mirror) {
-        Clearance::Unlimited => Ok(()),
-        Clearance::UpTo(cleared) if revision.is_some_and(|revision| revision <= cleared) => Ok(()),
-        Clearance::UpTo(_) => {
-            Err("its records wait until the source's new schemas are compared".into())
+/// The last known state of the source's registry. The default is that of an empty one.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct SourceIds {
+    revision: u64,
+    max_id: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Passage {
+    /// All records that the source had committed before the check may be appended.
+    Cleared,
+    /// The fetched records may be appended, because the ids cannot be compared. They are claimed instead.
+    Unchecked,
+    Held(String),
+}
+
+impl SourceIds {
+    fn passage(self, clearance: Clearance) -> Passage {
+        let held = |until| Passage::Held(format!("its records wait until {until}"));
+        match clearance {
+            Clearance::Unlimited => Passage::Unchecked,
+            Clearance::Below(boundary) if self.max_id < boundary => Passage::Cleared,
+            Clearance::UpTo(cleared) if self.revision <= cleared => Passage::Cleared,
+            Clearance::Below(_) | Clearance::UpTo(_) => {
+                held("the source's new schemas are compared")
+            }
+            Clearance::Withheld => held("the conflict of schema ids is resolved"),
         }
-        Clearance::Withheld => {
-            Err("its records wait until the conflict of schema ids is resolved".into())
+    }
+
+    async fn update(&mut self, connection: &mut Connection) -> Result<(), String> {
+        let request = StateRequest::Catalog { known: Some(self.revision), after: None };
+        match connection.call(ReadState::new(request)).await?.map_err(|failure| failure.message)? {
+            StateResponse::Unchanged => {}
+            StateResponse::Catalog(page) => {
+                self.revision = page.revision;
+                self.max_id = page.max_ids.iter().map(|(_, max_id)| *max_id).max().unwrap_or(0);
+            }
+            _ => return Err("the source responded to a different request".to_owned()),
         }
+        Ok(())
+    }
+
+    /// Decides on the records of the last response on this connection.
+    pub(super) async fn check(
+        &mut self,
+        node: &Node,
+        mirror: &str,
+        connection: &mut Connection,
+    ) -> Passage {
+        let before = clearance(&node.image(), mirror);
+        if matches!(before, Clearance::Unlimited | Clearance::Withheld) {
+            return self.passage(before);
+        }
+        match (self.update(connection).await, before) {
+            (Ok(()), _) => {}
+            // A standby must not lose records to an outage of the source's registry.
+            (Err(_), Clearance::Below(_)) => return Passage::Unchecked,
+            (Err(why), _) => {
+                return Passage::Held(format!(
+                    "its records wait, because this cluster has other schemas and the source's cannot be \
+                     read ({why}); `tidemark mirror accept` copies them without a comparison"
+                ));
+            }
+        }
+        let passage = |image: &Image| self.passage(clearance(image, mirror));
+        let is_free = |image: &Arc<Image>| !matches!(passage(image), Passage::Held(_));
+        drop(timeout(HOLD_MAX, node.images.clone().wait_for(is_free)).await);
+        passage(&node.image())
     }
 }
 
 fn clearance(image: &Image, mirror: &str) -> Clearance {
-    let is_accepted = image.unread_schemas(mirror).is_some_and(|unread| unread.is_accepted);
-    match image.id_guard(mirror).clearance {
-        Clearance::UpTo(_) if is_accepted => Clearance::Unlimited,
-        clearance => clearance,
+    match (image.id_guard(mirror).clearance, image.unread_schemas(mirror)) {
+        (Clearance::Below(_), Some(_)) => Clearance::Unlimited,
+        (Clearance::UpTo(_), Some(unread)) if unread.is_accepted => Clearance::Unlimited,
+        (clearance, _) => clearance,
     }
 }
 
-async fn source_revision(connection: &mut Connection, known: u64) -> Result<u64, String> {
-    let request = ReadState::new(StateRequest::Catalog { known: Some(known), after: None });
-    match connection.call(request).await? {
-        Ok(StateResponse::Unchanged) => Ok(known),
-        Ok(StateResponse::Catalog(page)) => Ok(page.revision),
-        Ok(_) => Err("the source responded to a different request".to_owned()),
-        Err(failure) => Err(format!(
-            "its records wait, because this cluster has schemas of its own and the source's cannot be read \
-             ({}); `tidemark mirror accept` copies them without a comparison",
-            failure.message
-        )),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clearance_covers_only_the_states_that_were_compared() {
+        let passes = |clearance| {
+            SourceIds { revision: 7, max_id: 1_000_000 }.passage(clearance) == Passage::Cleared
+        };
+        assert!(passes(Clearance::UpTo(7)) && passes(Clearance::Below(2_000_000)));
+        assert!(!passes(Clearance::UpTo(6)) && !passes(Clearance::Below(1_000_000)));
+        assert!(!passes(Clearance::Withheld) && !passes(Clearance::Unlimited));
     }
 }

@@ -17,6 +17,8 @@ use crate::audit::Verdict;
 /// A partition is not fetched while this much of it waits to be committed.
 const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// The pause before records that were not cleared are fetched again.
+const HELD_RETRY_PAUSE: Duration = Duration::from_secs(2);
 /// The pause after a problem that only the operator or retention can solve.
 const LONG_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Other problems are reported only if they last this long, unlike an election.
@@ -60,6 +62,8 @@ pub(crate) struct Copy {
     must_recheck: bool,
     /// When it last got records, in the order of responses.
     pub(super) served: u64,
+    /// The schema ids of the source's records below this offset are cleared.
+    pub(super) cleared_end: Offset,
     uncommitted_bytes: usize,
     trimmed_to: Offset,
     /// Where the last trim that has begun ends.
@@ -107,6 +111,7 @@ impl Copy {
             is_anonymous: false,
             must_recheck: false,
             served: 0,
+            cleared_end: 0,
             uncommitted_bytes: 0,
             trimmed_to: 0,
             trim_target: 0,
@@ -291,6 +296,12 @@ impl Copy {
             },
             Outcome::Unconfirmed => {
                 machine.distrust();
+                return Ok(None);
+            }
+            Outcome::Held { source_end, why } => {
+                machine.note_source_end(source_end);
+                self.problem = Some((why, Instant::now()));
+                self.retry_at = Some(Instant::now() + HELD_RETRY_PAUSE);
                 return Ok(None);
             }
             Outcome::Unconvertible(halt) => Err(halt),

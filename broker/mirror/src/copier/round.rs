@@ -11,10 +11,14 @@ use tidemark_mirror_core::{
     },
 };
 use tidemark_node::Node;
-use tidemark_protocol::{Offset, TimestampMs, limits::BATCH_BYTES_MAX};
+use tidemark_protocol::{Offset, TimestampMs, batch::batches, limits::BATCH_BYTES_MAX};
 use tokio::time::{Instant, timeout};
 
-use super::{clearance, copy::Ticket, jobs::Event};
+use super::{
+    clearance::{Passage, SourceIds},
+    copy::Ticket,
+    jobs::Event,
+};
 use crate::{
     client::Origin,
     connection::{Connection, error_name, explain},
@@ -37,6 +41,7 @@ pub(super) struct Round {
     /// When the pause after the previous round ended. Waiting for the source's quota postpones it.
     pub(super) due_at: Instant,
     pub(super) session: FetchSession,
+    pub(super) source_ids: SourceIds,
 }
 
 /// A partition in a round.
@@ -46,6 +51,8 @@ pub(super) struct Part {
     pub(super) witness: Option<Witness>,
     /// Whether the source would answer for another log of this name. The version of Fetch may add that.
     pub(super) is_anonymous: bool,
+    /// The schema ids of the records below this offset are cleared.
+    pub(super) cleared_end: Offset,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,6 +62,11 @@ pub(super) enum Outcome {
     Witnessed(Fetched, Box<Fetched>),
     /// The source has sent records, but not their witness.
     Unconfirmed,
+    /// The source has sent records whose schema ids are not cleared.
+    Held {
+        source_end: Offset,
+        why: String,
+    },
     Unconvertible(Halt),
     /// With the source's log start afterwards.
     OutOfRange(Offset),
@@ -65,12 +77,23 @@ pub(super) enum Outcome {
 }
 
 impl Outcome {
+    fn fetched(&self) -> Option<&Fetched> {
+        match self {
+            Self::Records(fetched) | Self::Witnessed(fetched, _) => Some(fetched),
+            _ => None,
+        }
+    }
+
     /// The size of its records.
     pub(super) fn bytes(&self) -> usize {
-        match self {
-            Self::Records(fetched) | Self::Witnessed(fetched, _) => fetched.records.len(),
-            _ => 0,
-        }
+        self.fetched().map_or(0, |fetched| fetched.records.len())
+    }
+
+    /// The end of its last whole batch, or 0.
+    fn records_end(&self) -> Offset {
+        let records = self.fetched().map_or_default(|fetched| fetched.records.clone());
+        let last = batches(records).map_while(Result::ok).last();
+        last.map_or(0, |batch| batch.header.next_offset())
     }
 }
 
@@ -92,17 +115,37 @@ pub(super) async fn fetch(
             let mut outcome = Box::pin(fetch_over(node, &mut connection, &mut round)).await;
             if let Ok(outcomes) = &mut outcome {
                 confirm_short_logs(node, &origin, &round, outcomes).await;
-                if outcomes.iter().any(|outcome| outcome.bytes() > 0)
-                    && let Err(why) = clearance::obtain(node, mirror, &mut connection).await
-                {
-                    let held = outcomes.iter_mut().filter(|outcome| outcome.bytes() > 0);
-                    held.for_each(|outcome| *outcome = Outcome::Failed(why.clone()));
-                }
+                clear_schema_ids(node, mirror, &mut connection, &mut round, outcomes).await;
             }
             let connection = connection.is_usable().then(|| Box::new(connection));
             Event::Fetched(Box::new(round), connection, outcome)
         }
         Err(problem) => Event::Fetched(Box::new(round), None, Err(problem)),
+    }
+}
+
+/// Drops the records whose schema ids are not cleared, and notes how far the others are.
+async fn clear_schema_ids(
+    node: &Node,
+    mirror: &str,
+    connection: &mut Connection,
+    round: &mut Round,
+    outcomes: &mut [Outcome],
+) {
+    let is_new = |part: &Part, outcome: &Outcome| outcome.records_end() > part.cleared_end;
+    if !round.parts.iter().zip(&*outcomes).any(|(part, outcome)| is_new(part, outcome)) {
+        return;
+    }
+    let passage = round.source_ids.check(node, mirror, connection).await;
+    for (part, outcome) in round.parts.iter_mut().zip(outcomes) {
+        let Some(source_end) = outcome.fetched().map(|it| it.high_watermark) else { continue };
+        match &passage {
+            Passage::Cleared => part.cleared_end = source_end,
+            Passage::Held(why) if is_new(part, outcome) => {
+                *outcome = Outcome::Held { source_end, why: why.clone() };
+            }
+            Passage::Held(_) | Passage::Unchecked => {}
+        }
     }
 }
 

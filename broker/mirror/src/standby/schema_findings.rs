@@ -25,6 +25,14 @@ fn with_id(version: &SchemaVersion) -> String {
     format!("{} ({})", version.id, named(version))
 }
 
+/// The finding for a source whose schemas cannot be read, if this id is taken here.
+pub(super) fn incomparable(id: u32) -> Finding {
+    Kind::AmbiguousSchemaId.of_mirror(format!(
+        "schema ids from {id} on are taken here, and the source's schemas cannot be read for a comparison, so \
+         records could be decoded wrongly; make them readable, unless this registry was imported from the source's"
+    ))
+}
+
 /// Whether a record that the source has now, or gets next, could be decoded wrongly.
 pub(super) fn has_id_conflict(findings: &[Finding], overlap: Overlap) -> bool {
     findings.iter().any(|finding| match finding.kind {

@@ -41,7 +41,7 @@ pub(super) async fn claim(mirrors: &Mirrors, claims: Vec<Claim>) -> Result<(), F
 }
 
 /// Keeps all ids for a source whose newest schemas cannot be read.
-pub(super) async fn claim_unknown(mirrors: &Mirrors, cluster_id: &str) -> Result<(), Failure> {
+pub(crate) async fn claim_unknown(mirrors: &Mirrors, cluster_id: &str) -> Result<(), Failure> {
     // An earlier release may have started the mirror without a reservation.
     reserve(mirrors, &Catalog::default(), true).await?;
     claim(mirrors, contexts(mirrors).await?.open_claims(origin_of(cluster_id))).await

@@ -35,12 +35,13 @@ pub(super) struct Memory {
     here: Listing,
     /// The revision of the source for which ids were last reserved.
     reserved_for: Option<u64>,
-    /// Whether all ids are claimed for a source that does not offer its schemas.
+    /// Whether all ids are claimed for the source, because its schemas could not be read.
     has_claimed_unknown: bool,
     /// What was found when nothing more could be done, for these revisions and this metadata.
     settled: Option<([Option<u64>; 3], Comparison)>,
     /// That of the last comparison.
     clearance: Clearance,
+    is_unread: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -55,18 +56,25 @@ struct Comparison {
 pub(crate) struct CheckedSchemas {
     pub(crate) catalog: Catalog,
     pub(crate) clearance: Clearance,
+    pub(crate) is_unread: bool,
 }
 
 impl Memory {
     pub(super) fn into_source(self) -> CheckedSchemas {
-        CheckedSchemas { catalog: self.source.listing.catalog, clearance: self.clearance }
+        let Self { source, clearance, is_unread, .. } = self;
+        CheckedSchemas { catalog: source.listing.catalog, clearance, is_unread }
     }
 }
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     let read = memory.source.read(round).await;
+    memory.is_unread = read.is_err();
     if round.mode.stores() {
-        keep_ids(round, memory, read.as_ref().err()).await?;
+        keep_ids(round, memory).await?;
+    } else if memory.is_unread && round.mirrors.node.image().mirror(round.name).is_none() {
+        memory.here.update(round, Side::Here).await?;
+        let taken = memory.here.catalog.first_id_beside(round.origin());
+        round.findings.extend(taken.map(schema_findings::incomparable));
     }
     let Comparison { findings, mut clearance } = if read? {
         Box::pin(follow(round, memory)).await?
@@ -86,12 +94,8 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     Ok(())
 }
 
-/// Keeps the source's ids free, even if an obstacle has kept its schemas from being read.
-async fn keep_ids(
-    round: &mut Round<'_>,
-    memory: &mut Memory,
-    obstacle: Option<&Obstacle>,
-) -> Result<(), Failure> {
+/// Keeps the source's ids free, even if its schemas cannot be read.
+async fn keep_ids(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Failure> {
     let revision = memory.source.listing.revision.unwrap_or(u64::MAX);
     if round.known(memory.reserved_for) != Some(revision) {
         let is_first = round.known(memory.reserved_for).is_none_or(|it| it == u64::MAX);
@@ -100,11 +104,11 @@ async fn keep_ids(
             None => memory.reserved_for = Some(revision),
         }
     }
-    if matches!(obstacle, Some(Obstacle::Unavailable(_))) && !memory.has_claimed_unknown {
+    if memory.is_unread && !memory.has_claimed_unknown {
         schema_ids::claim_unknown(round.mirrors, &round.client.cluster.id).await?;
         memory.has_claimed_unknown = true;
     }
-    let since_ms = obstacle.map(|_| round.mirrors.node.clock.wall_ms());
+    let since_ms = memory.is_unread.then(|| round.mirrors.node.clock.wall_ms());
     let mirror = round.name.to_owned();
     round.mirrors.store(FactChange::UnreadSchemas { mirror, since_ms }).await
 }
@@ -139,9 +143,11 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Comparison
                 let claims = here.catalog.missing_claims(theirs, origins);
                 schema_ids::claim(round.mirrors, claims).await?;
             }
-            let revision =
-                source.revision().filter(|_| here.catalog.has_ids_beside(theirs, origins));
-            let clearance = revision.map_or(Clearance::Unlimited, Clearance::UpTo);
+            let clearance = match (source.revision(), here.catalog.boundary(theirs, origins)) {
+                (None, _) => Clearance::Unlimited,
+                (Some(_), Some(boundary)) => Clearance::Below(boundary),
+                (Some(revision), None) => Clearance::UpTo(revision),
+            };
             let comparison = Comparison { findings, clearance };
             *settled = (round.mode == Mode::Follow).then(|| (revisions, comparison.clone()));
             return Ok(comparison);

@@ -53,6 +53,7 @@ fn an_id_that_the_source_assigns_next() -> Result<()> {
         assert_blocked(&new, "mirror start east", &["may assign it next", "--allow-id-overlap"]);
         done(&new, "mirror start east --allow-id-overlap");
         done(&new, "mirror alter east --throttle 1GiB");
+        done(&new, "mirror alter east --allow-id-overlap");
         assert_blocked(&new, "mirror alter east --exclude prices", &["--allow-id-overlap"]);
         done(&new, "mirror alter east --exclude prices --allow-id-overlap");
         await_last(&new, "orders", 9)?;
@@ -173,12 +174,10 @@ fn records_wait_while_the_source_has_an_id_that_was_assigned_here() -> Result<()
     with_orders(|east, west| {
         let (old, new, dir) = (east.cli(), west.cli(), tempfile::tempdir()?);
         done(&new, "mirror start east");
-        register(&new, "people-value", "string");
-        // The comparison that copies this schema also sees the one above.
         register(&old, "orders-value", "int");
-        eventually("the schema", || Ok(done(&new, "schema list").text().contains("orders-value")))?;
         produce(&old, "orders", 10..11);
         await_last(&new, "orders", 10)?;
+        register(&new, "people-value", "string");
 
         // Another standby of `east` has assigned the same id, and `east` imports its schemas.
         done(&old, "topic create letters");
@@ -239,6 +238,30 @@ fn a_forced_promotion_keeps_the_ids_of_schemas_that_have_not_arrived() -> Result
                 eventually("the schema", || {
                     Ok(done(&new, "schema list").text().contains("north-key"))
                 })
+            })
+        })
+    })
+}
+
+#[test]
+fn a_registry_that_cannot_be_read_keeps_its_ids() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let config = || ClusterConfig::nodes(1).flag("sources-dir", &dir.path().display().to_string());
+    cluster::with(ClusterConfig::nodes(1), |east| {
+        done(&east.cli(), "topic create orders");
+        add_source(&dir, "east", east)?;
+        let path = dir.path().join("east.toml");
+        let registry = format!("\nschema_registry.url = \"http://{}/gone\"", east.bootstrap()[0]);
+        std::fs::write(&path, std::fs::read_to_string(&path)? + &registry)?;
+        cluster::with(config(), |used| {
+            register(&used.cli(), "people-value", "string");
+            assert_blocked(&used.cli(), "mirror start east", &["cannot be read for a comparison"]);
+            cluster::with(config(), |empty| {
+                let new = empty.cli();
+                done(&new, "mirror start east");
+                let import = format!("schema import http://{}", used.bootstrap()[0]);
+                run(&new, &import).exits(1).says(&["not known to be their registry"]);
+                Ok(())
             })
         })
     })

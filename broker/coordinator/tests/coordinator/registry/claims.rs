@@ -101,15 +101,33 @@ fn unknown_schemas_are_claimed_in_each_block_that_feeds_the_source() {
 }
 
 #[test]
-fn only_schemas_and_claims_from_elsewhere_can_conflict_later() {
-    let mut source = with_schemas(&[1, 2]);
+fn the_first_block_of_a_chain_is_claimed_only_for_the_cluster_that_assigns_there() {
+    let mut middle = with_schemas(&[]);
+    middle.reserve(1_000_000);
+    middle.follow(&mut with_schemas(&[1]), Reach::Everything);
     let mut here = with_schemas(&[]);
-    here.follow(&mut source, Reach::Everything);
-    let mut can_conflict =
-        |here: &mut Registry| here.catalog().has_ids_beside(&source.catalog(), ORIGINS);
-    assert!(!can_conflict(&mut here));
-    here.register("b", 3);
-    assert!(can_conflict(&mut here));
-    assert!(!can_conflict(&mut with_claim(ORIGINS.source, 5)));
-    assert!(can_conflict(&mut with_claim(THIRD, 5)));
+    here.reserve(2_000_000);
+    here.follow(&mut middle, Reach::Everything);
+    let origins = Origins { source: THIRD, ..ORIGINS };
+    for claim in here.catalog().missing_claims(&middle.catalog(), origins) {
+        here.call(StoreCall::Direct(claim.reservation())).unwrap();
+    }
+    let blocks =
+        [Claim { origin: ORIGINS.source, max_id: 0 }, Claim { origin: THIRD, max_id: 1_000_000 }];
+    assert_eq!(here.catalog().open_claims(THIRD), blocks.map(Claim::whole_block));
+    assert_eq!(here.catalog().boundary(&middle.catalog(), origins), Some(2_000_000));
+}
+
+#[test]
+fn a_boundary_exists_while_all_ids_from_elsewhere_are_above_those_of_the_source() {
+    let mut source = with_schemas(&[1, 2]);
+    let mut boundary = |here: &mut Registry| here.catalog().boundary(&source.catalog(), ORIGINS);
+    let mut standby = with_claim(ORIGINS.source, 5);
+    standby.register("b", 3);
+    assert_eq!(boundary(&mut standby), Some(1_000_000));
+    assert_eq!(boundary(&mut with_claim(THIRD, 5)), None);
+    let mut used = with_schemas(&[1, 2, 3]);
+    used.reserve(1_000_000);
+    assert_eq!(boundary(&mut used), None);
+    assert_eq!(boundary(&mut with_schemas(&[])), None, "nothing is reserved");
 }

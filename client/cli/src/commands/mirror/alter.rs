@@ -16,7 +16,7 @@ use crate::{
 /// It checks the source as `tidemark mirror start` does. A list replaces the earlier one. Topics that
 /// are copied already stay in the mirror; exclude one and `tidemark mirror resync` it to drop it.
 #[derive(Debug, Args)]
-#[command(group = ArgGroup::new("change").required(true).multiple(true), after_help = "\
+#[command(group = ArgGroup::new("change").arg("allow_id_overlap").required(true).multiple(true), after_help = "\
 Examples:
   tidemark mirror alter kafka --throttle 200MiB
   tidemark mirror alter kafka --groups 'shop*' --unset throttle")]
