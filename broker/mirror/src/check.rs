@@ -174,11 +174,8 @@ async fn start(
     schemas: &CheckedSchemas,
 ) -> Result<(), Failure> {
     ensure(&mirrors.node, GROUPS, tidemark_node::TIMEOUT_MS_MAX).await?;
-    schema_ids::reserve(mirrors, &schemas.catalog, true).await?;
-    if schemas.is_unread {
-        schema_ids::claim_unknown(mirrors, &client.cluster.id).await?;
-    }
     let is_new = mirrors.node.image().mirror(name).is_none();
+    schema_ids::prepare(mirrors, &client.cluster.id, schemas, is_new).await?;
     let mirror = name.to_owned();
     let cluster_id = client.cluster.id.clone();
     let now_ms = mirrors.node.clock.wall_ms();

@@ -25,8 +25,7 @@ pub fn origin_of(cluster_id: &str) -> u64 {
     state_digest(&cluster_id)
 }
 
-/// Covers the ids of one block of the default context, as far as they have no schema. One that ends before its
-/// block's first id only says that its cluster assigns ids there.
+/// Covers the ids of one block of the default context, as far as they have no schema.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
     /// The cluster in which the ids have their meaning.

@@ -126,12 +126,14 @@ def take_over(site: Site, source: Nodes) -> None:
         expected = json.loads(copied)
         expected["max_ids"][""] = 2_000_000
         found = json.loads(restored.cli("schema", "export"))
-        # It claims those that have no schema, the last of which is 99.
+        assert found.pop("cluster_id") != expected.pop("cluster_id")
         [claim] = [context for context in found["max_ids"] if context.startswith(":.tidemark-claim-")]
-        expected["max_ids"][claim] = 99
+        expected["max_ids"][claim] = 999_999
         assert found == expected
         assert restored.http("POST", "/subjects/new/versions", {"schema": '"int"'}).json()["id"] == 2_000_001
-    assert json.loads(exported) == json.loads(FIXTURE.read_text()), exported
+    contents = json.loads(exported)
+    expect(source, [("GET /v1/metadata/id", None, {"scope": {"clusters": {"kafka-cluster": contents.pop("cluster_id")}}})])
+    assert contents == json.loads(FIXTURE.read_text()), exported
     with site.nodes("taken") as taken:
         expect(taken, [("POST /subjects/mine/versions", {"schema": '"int"'}, {"id": 1})])
         assert "--context" in taken.cli("schema", "import", str(FIXTURE), fails=True)

@@ -169,13 +169,11 @@ pub(super) async fn claim_later(
     restore: &Restore<'_>,
     source: &RegistryState,
 ) -> Result<(), Failure> {
-    if let Ok(Some(max_id)) = catalog(restore).await?.reservation(&source.into(), true) {
+    let source = Catalog::from(source);
+    if let Ok(Some(max_id)) = catalog(restore).await?.reservation(&source, true) {
         call(restore, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
     }
-    for claim in catalog(restore).await?.open_claims(origins(restore).source) {
-        call(restore, claim.reservation()).await?;
-    }
-    Ok(())
+    call(restore, source.claim_ahead(origins(restore).source).reservation()).await.map(drop)
 }
 
 fn origins(restore: &Restore<'_>) -> Origins {

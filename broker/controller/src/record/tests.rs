@@ -5,7 +5,7 @@
 //! that level, followed by an unclean election. The `metadata-4-mirror` files continue that history with
 //! what level 4 adds to mirrors, and the `metadata-4-balancing` files with the balancer's records. The
 //! `metadata-5` files continue it with the facts of mirrors, and the `metadata-6` files with a
-//! countdown, a pin and the raise to level 6. Each entry is preceded by its length.
+//! countdown, a pin, the raise to level 6, and the guard of schema ids. Each entry is preceded by its length.
 
 use std::{env, fs, path::PathBuf, sync::Arc};
 
@@ -14,7 +14,10 @@ use tidemark_protocol::messages::{Operation, Pattern, Permission, ResourceKind};
 
 use super::*;
 use crate::{
-    image::{Image, mirrors::PromotedPartition},
+    image::{
+        Image,
+        mirrors::{Clearance, PromotedPartition},
+    },
     plan::{Goal, Kind},
     upgrade::{Countdown, UpgradeSchedule},
 };
@@ -170,6 +173,15 @@ fn level_6_follows_a_schedule_that_level_5_stores() {
     }
     let raise = image.decide_raise(FeatureLevel::V6);
     entries.push(commit(&mut image, raise));
+    let guard =
+        |clearance| Fact::IdGuard("east".into(), IdGuard { clearance, allows_overlap: true });
+    let clearances = [
+        Clearance::Unlimited,
+        Clearance::Withheld,
+        Clearance::UpTo(7),
+        Clearance::Below(1_000_000),
+    ];
+    entries.push(commit(&mut image, clearances.map(guard).map(Record::from).to_vec()));
     if env::var_os("UPDATE_DOCS").is_some() && !path("metadata-6.entries").exists() {
         let framed =
             |it: &Vec<u8>| [&u32::try_from(it.len()).unwrap().to_be_bytes()[..], it].concat();
@@ -178,7 +190,7 @@ fn level_6_follows_a_schedule_that_level_5_stores() {
         fs::write(path("metadata-6.snapshot"), image.to_snapshot()).unwrap();
     }
     assert_eq!(stored_entries(6), entries);
-    assert_eq!(entries.iter().map(|it| it[0]).collect::<Vec<_>>(), [5, 5, 6]);
+    assert_eq!(entries.iter().map(|it| it[0]).collect::<Vec<_>>(), [5, 5, 6, 6]);
     let opened = Image::from_snapshot(&fs::read(path("metadata-6.snapshot")).unwrap()).unwrap();
     assert_eq!(opened, image);
     assert_eq!(opened.upgrade_schedule(), UpgradeSchedule::Pinned);

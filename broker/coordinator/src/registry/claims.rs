@@ -9,7 +9,7 @@ use tidemark_protocol::{
     messages::SchemaId,
     subject::{
         self,
-        claim::{Claim, ID_BLOCK, block_of},
+        claim::{Claim, block_of},
         context_of,
     },
 };
@@ -66,33 +66,32 @@ impl Catalog {
         !covering.is_empty() && covering.iter().all(|claim| claim.origin == origin)
     }
 
-    /// The id that separates those of the source from all that have their meaning here from elsewhere. `None`:
-    /// they are mixed, so any new schema of the source can conflict.
-    pub fn boundary(&self, source: &Self, origins: Origins) -> Option<u32> {
-        let boundary = self.own_block();
+    /// The claim on the block from which this registry's cluster, `origin`, assigns ids. Where it is stored, the
+    /// records of that cluster can precede their schemas.
+    pub fn claim_ahead(&self, origin: u64) -> Claim {
+        Claim { origin, max_id: self.own_block() }.whole_block()
+    }
+
+    /// Whether all ids that have their meaning here from elsewhere are above those of the source. Otherwise
+    /// any new schema of the source can conflict.
+    pub fn is_above(&self, source: &Self, origins: Origins) -> bool {
+        let own_block = self.own_block();
         let is_foreign_schema = |(id, identity): (&SchemaId, _)| {
-            id.id <= boundary && source.identities.get(id) != Some(identity)
+            id.id <= own_block && source.identities.get(id) != Some(identity)
         };
-        let known = source.claims().into_iter().chain(source.copies());
-        let known: BTreeSet<_> = known.map(|claim| claim.origin).chain([origins.source]).collect();
-        let is_foreign_claim =
-            |claim: &Claim| claim.max_id <= boundary && !known.contains(&claim.origin);
-        let is_mixed = source.max_id() >= boundary
-            || self.identities.iter().any(is_foreign_schema)
-            || self.claims().iter().any(is_foreign_claim);
-        (!is_mixed).then_some(boundary)
+        let is_foreign_claim = |claim: &Claim| {
+            let is_shared =
+                claim.origin == origins.source || source.max_ids.contains_key(&claim.context());
+            claim.max_id <= own_block && !is_shared
+        };
+        source.max_id() < own_block
+            && !self.identities.iter().any(is_foreign_schema)
+            && !self.claims().iter().any(is_foreign_claim)
     }
 
     /// The last id before the block from which this registry assigns.
     pub(super) fn own_block(&self) -> u32 {
         block_of(self.max_ids.get("").copied().unwrap_or(0))
-    }
-
-    /// The ids of the default context that a mirror has copied, each as a claim of its source.
-    fn copies(&self) -> impl Iterator<Item = Claim> {
-        let versions =
-            self.versions.iter().filter(|((subject, _), _)| context_of(subject).is_empty());
-        versions.filter_map(|(_, value)| Some(Claim { origin: value.origin?, max_id: value.id }))
     }
 
     /// The lowest id of a schema here that is no copy from `source`.
@@ -134,30 +133,23 @@ impl Catalog {
         let assigned = claim(source.max_ids.get("").copied().unwrap_or(0));
         let is_unclaimed = |id: &u32| !theirs.iter().any(|claim| claim.covers(*id));
         missing.extend(assigned.ids().rev().filter(is_unclaimed).find(lacks).map(claim));
-        // These only record whose the blocks are.
-        missing.push(claim(source.own_block()));
-        missing.extend(source.copies().filter(|claim| claim.origin != origins.here));
         for claim in theirs.iter().filter(|claim| claim.origin != origins.here) {
-            let max_id = claim.ids().rev().find(lacks).unwrap_or(block_of(claim.max_id));
-            missing.push(Claim { max_id, ..*claim });
+            missing.extend(claim.ids().rev().find(lacks).map(|max_id| Claim { max_id, ..*claim }));
         }
         self.unstored(missing)
     }
 
-    /// What to claim for records of `source` that may be newer than all that is known of its schemas: each
-    /// block below this cluster's own in which the source, or a cluster that it copies, may assign ids.
+    /// What to claim for the records of a source whose newest schemas are unknown: each block in which it has
+    /// ids, or else the first.
     pub fn open_claims(&self, source: u64) -> Vec<Claim> {
         let mut known = self.claims();
-        // A cluster that assigns from the first block may have left no claim.
-        let is_of_another =
-            known.iter().any(|claim| claim.origin == source && claim.max_id >= ID_BLOCK)
-                && known.iter().any(|claim| claim.max_id < ID_BLOCK);
-        known.extend((!is_of_another).then_some(Claim { origin: source, max_id: 0 }));
-        known.retain(|claim| claim.max_id < self.own_block());
+        known.retain(|claim| claim.origin == source && claim.max_id < self.own_block());
+        known.extend(known.is_empty().then_some(Claim { origin: source, max_id: 0 }));
         self.unstored(known.into_iter().map(Claim::whole_block))
     }
 
-    fn unstored(&self, claims: impl IntoIterator<Item = Claim>) -> Vec<Claim> {
+    /// Those of the claims that cover more than the stored ones.
+    pub fn unstored(&self, claims: impl IntoIterator<Item = Claim>) -> Vec<Claim> {
         let stored = |claim: &Claim| self.max_ids.get(&claim.context()).copied().unwrap_or(0);
         let mut claims = Claim::merge(claims);
         claims.retain(|claim| stored(claim) < claim.max_id);

@@ -2,7 +2,7 @@
 //!
 //! Invariant: a record is appended only if the supervisor's [`Clearance`] covers a state that the source's
 //! registry had after the record was committed there. Producers register a schema first, and the source's own
-//! mirrors keep this invariant, so that state has the record's id or keeps it free.
+//! mirrors keep this invariant, so that state has the record's id or claims it.
 //!
 //! One check thus clears all records below the high watermarks of a response, and a backlog needs no more.
 
@@ -45,7 +45,9 @@ impl SourceIds {
             Clearance::Below(_) | Clearance::UpTo(_) => {
                 held("the source's new schemas are compared")
             }
-            Clearance::Withheld => held("the conflict of schema ids is resolved"),
+            Clearance::Withheld => held(
+                "the conflict of schema ids is resolved, or accepted with `tidemark mirror alter --allow-id-overlap`",
+            ),
         }
     }
 

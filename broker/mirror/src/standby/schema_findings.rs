@@ -64,8 +64,8 @@ pub(super) fn describe(
     }
     findings.extend((!plan.claim_conflicts.is_empty()).then(|| {
         Kind::ClaimedSchemaId.of_mirror(format!(
-            "records of another cluster may use these schema ids here without their schemas, and would be \
-             decoded wrongly with the source's: {}",
+            "these schema ids are kept for another cluster, whose records may be here without their schemas, and \
+             would be decoded wrongly with the source's: {}",
             some_of(plan.claim_conflicts.iter().map(with_id))
         ))
     }));

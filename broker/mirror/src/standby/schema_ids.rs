@@ -1,7 +1,7 @@
 //! Keeps the schema ids that are assigned here apart from those that the source's records may name.
 
 use tidemark_controller::mirror_facts::FactChange;
-use tidemark_coordinator::registry::Catalog;
+use tidemark_coordinator::registry::{Catalog, id_blocks};
 use tidemark_protocol::{
     Failure,
     messages::{MirrorWaiver, RegistryCall, RegistryResponse},
@@ -9,13 +9,34 @@ use tidemark_protocol::{
 };
 use tokio::time::Instant;
 
-use super::schema_source::REGISTRY_TIMEOUT;
+use super::{
+    schema_source::REGISTRY_TIMEOUT,
+    schemas::{CheckedSchemas, Reading},
+};
 use crate::Mirrors;
+
+/// Keeps the source's ids free, before its first record is copied.
+pub(crate) async fn prepare(
+    mirrors: &Mirrors,
+    cluster_id: &str,
+    source: &CheckedSchemas,
+    is_new: bool,
+) -> Result<(), Failure> {
+    if is_new && source.reading == Reading::Failed {
+        let max_id = id_blocks::distant(cluster_id);
+        call(mirrors, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
+    }
+    if source.reading == Reading::Done {
+        reserve(mirrors, &source.catalog, true).await.map(drop)
+    } else {
+        claim_unknown(mirrors, cluster_id).await
+    }
+}
 
 /// Makes schemas that are registered here get ids far above those of `source`, which is empty if it is
 /// unknown. Records can arrive before their schema, so this comes before the first of them. Returns a warning
 /// if no ids are left.
-pub(crate) async fn reserve(
+pub(super) async fn reserve(
     mirrors: &Mirrors,
     source: &Catalog,
     is_first: bool,
@@ -41,7 +62,7 @@ pub(super) async fn claim(mirrors: &Mirrors, claims: Vec<Claim>) -> Result<(), F
 }
 
 /// Keeps all ids for a source whose newest schemas cannot be read.
-pub(crate) async fn claim_unknown(mirrors: &Mirrors, cluster_id: &str) -> Result<(), Failure> {
+pub(super) async fn claim_unknown(mirrors: &Mirrors, cluster_id: &str) -> Result<(), Failure> {
     // An earlier release may have started the mirror without a reservation.
     reserve(mirrors, &Catalog::default(), true).await?;
     claim(mirrors, contexts(mirrors).await?.open_claims(origin_of(cluster_id))).await

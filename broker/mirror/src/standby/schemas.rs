@@ -35,13 +35,23 @@ pub(super) struct Memory {
     here: Listing,
     /// The revision of the source for which ids were last reserved.
     reserved_for: Option<u64>,
-    /// Whether all ids are claimed for the source, because its schemas could not be read.
+    /// Whether all ids are claimed for the source, because its schemas were not read.
     has_claimed_unknown: bool,
     /// What was found when nothing more could be done, for these revisions and this metadata.
     settled: Option<([Option<u64>; 3], Comparison)>,
     /// That of the last comparison.
     clearance: Clearance,
-    is_unread: bool,
+    reading: Reading,
+}
+
+/// How the last attempt to read the source's schemas has ended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Reading {
+    #[default]
+    Done,
+    /// The source shows none, but its records may use one elsewhere.
+    NoRegistry,
+    Failed,
 }
 
 #[derive(Clone, Debug)]
@@ -56,22 +66,26 @@ struct Comparison {
 pub(crate) struct CheckedSchemas {
     pub(crate) catalog: Catalog,
     pub(crate) clearance: Clearance,
-    pub(crate) is_unread: bool,
+    pub(crate) reading: Reading,
 }
 
 impl Memory {
     pub(super) fn into_source(self) -> CheckedSchemas {
-        let Self { source, clearance, is_unread, .. } = self;
-        CheckedSchemas { catalog: source.listing.catalog, clearance, is_unread }
+        let Self { source, clearance, reading, .. } = self;
+        CheckedSchemas { catalog: source.listing.catalog, clearance, reading }
     }
 }
 
 pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Obstacle> {
     let read = memory.source.read(round).await;
-    memory.is_unread = read.is_err();
+    memory.reading = match read {
+        Ok(true) => Reading::Done,
+        Ok(false) => Reading::NoRegistry,
+        Err(_) => Reading::Failed,
+    };
     if round.mode.stores() {
         keep_ids(round, memory).await?;
-    } else if memory.is_unread && round.mirrors.node.image().mirror(round.name).is_none() {
+    } else if read.is_err() && round.mirrors.node.image().mirror(round.name).is_none() {
         memory.here.update(round, Side::Here).await?;
         let taken = memory.here.catalog.first_id_beside(round.origin());
         round.findings.extend(taken.map(schema_findings::incomparable));
@@ -104,11 +118,11 @@ async fn keep_ids(round: &mut Round<'_>, memory: &mut Memory) -> Result<(), Fail
             None => memory.reserved_for = Some(revision),
         }
     }
-    if memory.is_unread && !memory.has_claimed_unknown {
+    if memory.reading != Reading::Done && !memory.has_claimed_unknown {
         schema_ids::claim_unknown(round.mirrors, &round.client.cluster.id).await?;
         memory.has_claimed_unknown = true;
     }
-    let since_ms = memory.is_unread.then(|| round.mirrors.node.clock.wall_ms());
+    let since_ms = (memory.reading == Reading::Failed).then(|| round.mirrors.node.clock.wall_ms());
     let mirror = round.name.to_owned();
     round.mirrors.store(FactChange::UnreadSchemas { mirror, since_ms }).await
 }
@@ -139,13 +153,15 @@ async fn follow(round: &mut Round<'_>, memory: &mut Memory) -> Result<Comparison
         if is_done || !round.mode.stores() || last == Some(here.revision) {
             refusals.retain(|_, _| !is_done);
             let findings = describe(round, &image, &plan, refusals);
+            let ahead =
+                here.catalog.is_above(theirs, origins).then(|| theirs.claim_ahead(origins.source));
             if round.mode.stores() {
-                let claims = here.catalog.missing_claims(theirs, origins);
-                schema_ids::claim(round.mirrors, claims).await?;
+                let claims = here.catalog.missing_claims(theirs, origins).into_iter().chain(ahead);
+                schema_ids::claim(round.mirrors, here.catalog.unstored(claims)).await?;
             }
-            let clearance = match (source.revision(), here.catalog.boundary(theirs, origins)) {
+            let clearance = match (source.revision(), ahead) {
                 (None, _) => Clearance::Unlimited,
-                (Some(_), Some(boundary)) => Clearance::Below(boundary),
+                (Some(_), Some(claim)) => Clearance::Below(claim.max_id + 1),
                 (Some(revision), None) => Clearance::UpTo(revision),
             };
             let comparison = Comparison { findings, clearance };

@@ -140,6 +140,8 @@ fn assert_first_id_is_kept_free(destination: &Cluster) -> Result<()> {
         register(&other, "people-value", "string");
         let copy = format!("topic copy people people --to-brokers {}", destination.bootstrap()[0]);
         run(&other, &copy).exits(4).says(&["records of another cluster may use schema id 1"]);
+        let import = format!("schema import http://{}", third.bootstrap()[0]);
+        run(&destination.cli(), &import).exits(1).says(&["id 1 of people-value is kept"]);
         Ok(())
     })
 }
@@ -163,7 +165,8 @@ fn the_id_of_a_deleted_schema_stays_claimed_after_a_promotion() -> Result<()> {
         done(&new, "mirror promote east");
         let exported = done(&new, "schema export").json();
         let mut max_ids = exported["max_ids"].as_object().into_iter().flatten();
-        let is_claimed = max_ids.any(|(context, max_id)| context.contains("claim") && max_id == 1);
+        let is_claimed =
+            max_ids.any(|(context, max_id)| context.contains("claim") && max_id == 999_999);
         assert!(is_claimed, "{exported}");
         assert_first_id_is_kept_free(west)
     })
@@ -261,6 +264,9 @@ fn a_registry_that_cannot_be_read_keeps_its_ids() -> Result<()> {
                 done(&new, "mirror start east");
                 let import = format!("schema import http://{}", used.bootstrap()[0]);
                 run(&new, &import).exits(1).says(&["not known to be their registry"]);
+                register(&new, "own-value", "int");
+                let id = done(&new, "schema export").json()["versions"][0]["id"].as_u64();
+                assert!(id > Some(100_000_000), "{id:?} may be one of the source's");
                 Ok(())
             })
         })

@@ -87,47 +87,31 @@ fn what_is_not_copied_is_claimed_for_its_own_cluster() {
 }
 
 #[test]
-fn unknown_schemas_are_claimed_in_each_block_that_feeds_the_source() {
-    let marker = |origin, block: u32| Claim { origin, max_id: block * 1_000_000 };
-    let mut source = with_claim(THIRD, 1_000_000);
-    source.reserve(2_000_000);
-    let mut here = with_schemas(&[]);
-    here.reserve(3_000_000);
-    for claim in here.catalog().missing_claims(&source.catalog(), ORIGINS) {
-        here.call(StoreCall::Direct(claim.reservation())).unwrap();
-    }
-    let blocks = [marker(ORIGINS.source, 0), marker(ORIGINS.source, 2), marker(THIRD, 1)];
-    assert_eq!(here.catalog().open_claims(ORIGINS.source), blocks.map(Claim::whole_block));
-}
-
-#[test]
-fn the_first_block_of_a_chain_is_claimed_only_for_the_cluster_that_assigns_there() {
-    let mut middle = with_schemas(&[]);
-    middle.reserve(1_000_000);
-    middle.follow(&mut with_schemas(&[1]), Reach::Everything);
-    let mut here = with_schemas(&[]);
+fn unknown_schemas_are_claimed_in_the_blocks_of_their_source() {
+    let block = |origin, number: u32| Claim { origin, max_id: number * 1_000_000 }.whole_block();
+    let mut here = with_claim(THIRD, 1_000_002);
     here.reserve(2_000_000);
-    here.follow(&mut middle, Reach::Everything);
-    let origins = Origins { source: THIRD, ..ORIGINS };
-    for claim in here.catalog().missing_claims(&middle.catalog(), origins) {
-        here.call(StoreCall::Direct(claim.reservation())).unwrap();
-    }
-    let blocks =
-        [Claim { origin: ORIGINS.source, max_id: 0 }, Claim { origin: THIRD, max_id: 1_000_000 }];
-    assert_eq!(here.catalog().open_claims(THIRD), blocks.map(Claim::whole_block));
-    assert_eq!(here.catalog().boundary(&middle.catalog(), origins), Some(2_000_000));
+    assert_eq!(here.catalog().open_claims(THIRD), [block(THIRD, 1)]);
+    assert_eq!(here.catalog().open_claims(ORIGINS.source), [block(ORIGINS.source, 0)]);
 }
 
 #[test]
-fn a_boundary_exists_while_all_ids_from_elsewhere_are_above_those_of_the_source() {
+fn the_next_ids_of_a_chain_conflict_at_its_end() {
+    let ahead = with_schemas(&[1]).catalog().claim_ahead(THIRD);
+    let mut middle = with_claim(THIRD, ahead.max_id);
+    assert_eq!(unlisted(&mut with_schemas(&[1, 2]), &mut middle), [1, 2]);
+}
+
+#[test]
+fn a_standby_is_above_its_source_unless_it_has_low_ids_from_elsewhere() {
     let mut source = with_schemas(&[1, 2]);
-    let mut boundary = |here: &mut Registry| here.catalog().boundary(&source.catalog(), ORIGINS);
+    let mut is_above = |here: &mut Registry| here.catalog().is_above(&source.catalog(), ORIGINS);
     let mut standby = with_claim(ORIGINS.source, 5);
     standby.register("b", 3);
-    assert_eq!(boundary(&mut standby), Some(1_000_000));
-    assert_eq!(boundary(&mut with_claim(THIRD, 5)), None);
+    assert!(is_above(&mut standby));
+    assert!(!is_above(&mut with_claim(THIRD, 5)));
     let mut used = with_schemas(&[1, 2, 3]);
     used.reserve(1_000_000);
-    assert_eq!(boundary(&mut used), None);
-    assert_eq!(boundary(&mut with_schemas(&[])), None, "nothing is reserved");
+    assert!(!is_above(&mut used));
+    assert!(!is_above(&mut with_schemas(&[])), "nothing is reserved");
 }

@@ -167,7 +167,7 @@ async fn require_free_ids(
         ),
         Some(Conflict::Claimed(version)) => (
             version,
-            "may be used by records that were copied without their schema",
+            "is kept for records that were mirrored, restored or imported here",
             "add --allow-id-overlap if this is their schema; otherwise remove `id` and `version`",
         ),
     };

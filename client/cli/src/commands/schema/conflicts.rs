@@ -5,7 +5,7 @@ use tidemark_client::{Admin, AdminError, ErrorCode};
 use tidemark_protocol::{
     messages::{RegistryCall, SchemaKey, SchemaVersion},
     subject::{
-        claim::{Claim, origin_of},
+        claim::{Claim, block_of, origin_of},
         context_of,
     },
 };
@@ -30,9 +30,18 @@ impl Provenance {
         Self::Registry { cluster_id, claims: Vec::new() }
     }
 
-    fn may_fill(&self, claim: Claim, id: u32) -> bool {
-        let Self::Registry { cluster_id, claims } = self else { return true };
-        !claim.refuses(id, cluster_id.as_deref().map(origin_of).as_slice(), claims)
+    /// Whether a schema may get an id that has none here. `here` has the highest id of each context.
+    fn may_fill(&self, id: u32, here: &[(String, u32)]) -> bool {
+        let Self::Registry { cluster_id, claims: theirs } = self else { return true };
+        let origin = cluster_id.as_deref().map(origin_of);
+        let claims = Claim::all(here.iter().map(|(context, max_id)| (context, max_id)));
+        if claims.iter().any(|claim| claim.covers(id)) {
+            return !claims.iter().any(|claim| claim.refuses(id, origin.as_slice(), theirs));
+        }
+        // A mirror or a restore has skipped the lower blocks for its source, and may have claimed only some.
+        let reserved = here.iter().find(|(context, _)| context.is_empty());
+        let is_skipped = reserved.is_some_and(|(_, max_id)| id <= block_of(*max_id));
+        !is_skipped || claims.iter().any(|claim| Some(claim.origin) == origin)
     }
 }
 
@@ -40,7 +49,7 @@ impl Provenance {
 pub(crate) enum Conflict<'a> {
     /// Its id belongs to another schema.
     Taken(&'a SchemaVersion),
-    /// Records of another cluster may name its id, and lack their schema.
+    /// Its id is kept for another cluster, whose records may name it.
     Claimed(&'a SchemaVersion),
 }
 
@@ -51,9 +60,8 @@ pub(crate) async fn first_conflict<'a>(
     provenance: &Provenance,
 ) -> Result<Option<Conflict<'a>>, AdminError> {
     let used = admin.registry(RegistryCall::Contexts).await?.contexts;
-    let claims = Claim::all(used.iter().map(|(context, max_id)| (context, max_id)));
     let is_claimed = |SchemaVersion { subject, id, .. }: &SchemaVersion| {
-        context_of(subject).is_empty() && !claims.iter().all(|it| provenance.may_fill(*it, *id))
+        context_of(subject).is_empty() && !provenance.may_fill(*id, &used)
     };
     let may_be_taken = entries.iter().filter(|Entry { version, .. }| {
         used.iter().any(|(context, max_id)| {

@@ -231,8 +231,8 @@ async fn require_free_ids(
         }
         Some(Conflict::Claimed(SchemaVersion { subject, id, .. })) => {
             let message = format!(
-                "nothing was imported: records that were copied without their schema may use id {id} of \
-                 {subject}, and the source is not known to be their registry"
+                "nothing was imported: id {id} of {subject} is kept for records that were mirrored, \
+                 restored or imported here, and the source is not known to be their registry"
             );
             Err(CliError::error(message).with_hint(
                 "add --allow-id-overlap if it is, or if those records name none of its ids; otherwise add \

@@ -13,7 +13,7 @@ use tidemark_protocol::{
     Offset,
     messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
     subject::{
-        claim::{Claim, block_of, origin_of},
+        claim::{Claim, origin_of},
         context_of, topic_of,
         transfer::{self, Renaming, VersionKey},
     },
@@ -213,9 +213,6 @@ pub(in crate::commands::topic) async fn register(
     require_no_conflict(admin, &wanted, &here, if is_own { &Provenance::Vouched } else { &source })
         .await?;
     let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
-    if !is_own && let Some(version) = first_skipped(&wanted, &here, &contexts) {
-        return Err(claimed(version));
-    }
     reserve(admin, unreadable_ids, &contexts, origin_of(source_cluster_id)).await?;
     wanted.retain(|entry| !here.contains_key(&entry.key()));
     let has_schema = |Entry { version, .. }: &Entry| {
@@ -260,25 +257,6 @@ fn require_free(unreadable_ids: &BTreeSet<u32>, assigned: &AssignedIds) -> Resul
         "read the source with a login that has `describe` on the records' original topic; or pass \
          --without-schemas if they are plain binary data, or their consumers use another registry",
     ))
-}
-
-/// The first version whose id is unclaimed, and in a block that a mirror or a restore has skipped for its
-/// source. The records of a running mirror can precede their schema, and release 0.5.0 claims nothing.
-fn first_skipped<'a>(
-    wanted: &'a [Entry],
-    here: &BTreeMap<VersionKey, SchemaVersion>,
-    contexts: &[(String, u32)],
-) -> Option<&'a SchemaVersion> {
-    let in_default_context = |it: &&SchemaVersion| context_of(&it.subject).is_empty();
-    let known: BTreeSet<_> = here.values().filter(in_default_context).map(|it| it.id).collect();
-    let claims = Claim::all(contexts.iter().map(|(context, max_id)| (context, max_id)));
-    let reserved = contexts.iter().find(|(context, _)| context.is_empty());
-    let own_block = reserved.map_or(0, |(_, max_id)| block_of(*max_id));
-    let is_skipped = |id: u32| {
-        id <= own_block && !known.contains(&id) && !claims.iter().any(|claim| claim.covers(id))
-    };
-    let mut versions = wanted.iter().map(|entry| &entry.version).filter(in_default_context);
-    versions.find(|version| is_skipped(version.id))
 }
 
 fn claimed(SchemaVersion { subject, id, .. }: &SchemaVersion) -> CliError {
