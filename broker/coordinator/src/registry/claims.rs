@@ -94,10 +94,11 @@ impl Catalog {
         block_of(self.max_ids.get("").copied().unwrap_or(0))
     }
 
-    /// The lowest id of a schema here that is no copy from `source`.
+    /// The lowest id that has a schema or a claim here, other than from `source`.
     pub fn first_id_beside(&self, source: u64) -> Option<u32> {
-        let others = self.versions.values().filter(|value| value.origin != Some(source));
-        others.map(|value| value.id).min()
+        let schemas = self.versions.values().filter(|value| value.origin != Some(source));
+        let claims = self.claims().into_iter().filter(|claim| claim.origin != source);
+        schemas.map(|value| value.id).chain(claims.map(|claim| *claim.ids().start())).min()
     }
 
     /// The ids of schemas here that the source's records may use for a schema that the source does not list.
@@ -140,12 +141,14 @@ impl Catalog {
     }
 
     /// What to claim for the records of a source whose newest schemas are unknown: each block in which it has
-    /// ids, or else the first.
+    /// ids, or else the first. A block that is another source's stays so, or that one's mirror would stop.
     pub fn open_claims(&self, source: u64) -> Vec<Claim> {
         let mut known = self.claims();
         known.retain(|claim| claim.origin == source && claim.max_id < self.own_block());
         known.extend(known.is_empty().then_some(Claim { origin: source, max_id: 0 }));
-        self.unstored(known.into_iter().map(Claim::whole_block))
+        let mut blocks = self.unstored(known.into_iter().map(Claim::whole_block));
+        blocks.retain(|block| self.claims().iter().all(|claim| claim.max_id != block.max_id));
+        blocks
     }
 
     /// Those of the claims that cover more than the stored ones.

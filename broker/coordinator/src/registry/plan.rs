@@ -46,7 +46,7 @@ pub struct Plan {
     pub own_versions: Vec<SchemaVersion>,
     /// The scopes that keep other settings than the source has.
     pub own_settings: Vec<String>,
-    /// See [`Catalog::threatened_id`].
+    /// An id that is taken or claimed here, and that the source is about to assign.
     pub threatened_id: Option<u32>,
     /// The ids that are taken here, and that the source's records may use for a schema that it does not list.
     pub unlisted_ids: BTreeSet<SchemaId>,
@@ -106,7 +106,11 @@ impl Catalog {
                 && reach(&key.0) != Reach::Additions
         });
         plan.own_versions = own.map(|(key, it)| version_of(key, *it)).collect();
-        plan.threatened_id = self.threatened_id(source);
+        let next =
+            SchemaId::new("", source.max_ids.get("").map_or(1, |max_id| max_id.saturating_add(1)));
+        let is_claimed =
+            overlap == Overlap::Refused && self.is_claimed_against(&next, source, &[origin]);
+        plan.threatened_id = self.threatened_id(source).or(is_claimed.then_some(next.id));
         plan.unlisted_ids = self.unlisted_ids(source, origins);
         plan
     }

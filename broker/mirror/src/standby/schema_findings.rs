@@ -79,8 +79,8 @@ pub(super) fn describe(
     }));
     findings.extend(plan.threatened_id.map(|id| {
         Kind::ThreatenedSchemaId.of_mirror(format!(
-            "schema id {id} is taken here, and the source may assign it next, so its later records could \
-             be decoded wrongly"
+            "schema id {id} is taken here or kept for another cluster, and the source may assign it next, so \
+             its later records could be decoded wrongly"
         ))
     }));
     let is_serious = |version: &&SchemaVersion| {

@@ -300,15 +300,5 @@ fn describe(round: &Round<'_>, image: &Image, plan: &Plan, refusals: Refusals) -
     let matters = |subject: &str| {
         subject::topic_of(subject).filter(exists).is_none_or(|it| round.topics.contains(it))
     };
-    let mut findings = schema_findings::describe(plan, refusals, matters, reach_in(round, image));
-    // The sources of two mirrors know nothing of each other, so no reservation keeps their ids apart.
-    let mut mirrors = image.mirrors().filter(|_| round.mode == Mode::Check);
-    let rival = mirrors.find(|(_, mirror)| mirror.cluster_id != round.client.cluster.id);
-    findings.extend(rival.map(|(name, _)| {
-        Kind::ThreatenedSchemaId.of_mirror(format!(
-            "the source of mirror {name} may assign the same schema ids as this one, so later records \
-             could be decoded wrongly"
-        ))
-    }));
-    findings
+    schema_findings::describe(plan, refusals, matters, reach_in(round, image))
 }

@@ -115,3 +115,13 @@ fn a_standby_is_above_its_source_unless_it_has_low_ids_from_elsewhere() {
     assert!(!is_above(&mut used));
     assert!(!is_above(&mut with_schemas(&[])), "nothing is reserved");
 }
+
+#[test]
+fn a_block_belongs_to_the_first_source_that_claims_it() {
+    let mut here = with_claim(THIRD, 999_999);
+    assert_eq!(plan(&mut here, &mut with_schemas(&[])).threatened_id, Some(1));
+    assert_eq!(here.catalog().open_claims(ORIGINS.source), []);
+    assert_eq!(here.catalog().first_id_beside(ORIGINS.source), Some(1));
+    let mut own = with_claim(ORIGINS.source, 999_999);
+    assert_eq!(plan(&mut own, &mut with_schemas(&[])).threatened_id, None);
+}
