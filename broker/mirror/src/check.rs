@@ -175,7 +175,7 @@ async fn start(
 ) -> Result<(), Failure> {
     ensure(&mirrors.node, GROUPS, tidemark_node::TIMEOUT_MS_MAX).await?;
     let is_new = mirrors.node.image().mirror(name).is_none();
-    schema_ids::prepare(mirrors, &client.cluster.id, schemas, is_new).await?;
+    schema_ids::prepare(mirrors, &client.cluster.id, schemas).await?;
     let mirror = name.to_owned();
     let cluster_id = client.cluster.id.clone();
     let now_ms = mirrors.node.clock.wall_ms();

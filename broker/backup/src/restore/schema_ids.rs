@@ -123,7 +123,8 @@ impl<'a> SourceIds<'a> {
         let taken = self.taken(state).await?;
         let later =
             lost.ambiguous_id(&self.here).map(|id| (id, "may have used it after its last backup"));
-        let other = || taken.into_keys().next().map(|id| (id, "has used it for another schema"));
+        let other =
+            || taken.into_keys().next().map(|id| (id, "may have used it for another schema"));
         let Some((SchemaId { context, id, .. }, why)) = later.or_else(other) else { return Ok(()) };
         let message = format!(
             "{CONSEQUENCE}: this cluster has already assigned schema id {context}{id}, or reserved it, and the \

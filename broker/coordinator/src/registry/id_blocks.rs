@@ -26,7 +26,7 @@ use super::{NUMBER_MAX, RegistryState};
 pub const HEADROOM: u32 = ID_BLOCK / 2;
 /// How many further ids a source may use before its backup has them.
 pub const UNCOPIED_MAX: u32 = ID_BLOCK / 4;
-/// The blocks for a copy that cannot tell how far its source had come. A cluster would need a hundred
+/// The blocks for a restore that cannot tell how far its source had come. A cluster would need a hundred
 /// fail-backs to reach the first, and more than a hundred blocks remain after the last.
 const DISTANT_BLOCKS: Range<u32> = 100..2_000;
 
@@ -36,9 +36,8 @@ pub(super) fn above(max_id: u32) -> Option<u32> {
     reserved.filter(|it| *it <= NUMBER_MAX - ID_BLOCK)
 }
 
-/// What to reserve if nothing is known of a source's ids. The source may itself have been given a distant block,
-/// which is why the choice varies.
-pub fn distant(source_cluster_id: &str) -> u32 {
+/// The source may itself have been given a distant block, which is why the choice varies.
+fn distant(source_cluster_id: &str) -> u32 {
     let count = DISTANT_BLOCKS.end - DISTANT_BLOCKS.start;
     (DISTANT_BLOCKS.start + crc32c(source_cluster_id.as_bytes()) % count) * ID_BLOCK
 }

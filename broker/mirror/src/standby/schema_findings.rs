@@ -12,6 +12,7 @@ use tidemark_coordinator::registry::{Overlap, Plan, Reach};
 use tidemark_mirror_core::verdict::{Finding, Kind};
 use tidemark_protocol::messages::SchemaVersion;
 
+use super::Obstacle;
 use crate::some_of;
 
 /// The versions that the registry has refused, by the reason.
@@ -25,12 +26,23 @@ fn with_id(version: &SchemaVersion) -> String {
     format!("{} ({})", version.id, named(version))
 }
 
-/// The finding for a source whose schemas cannot be read, if this id is taken here.
-pub(super) fn incomparable(id: u32) -> Finding {
-    Kind::AmbiguousSchemaId.of_mirror(format!(
-        "schema ids from {id} on are taken here, and the source's schemas cannot be read for a comparison, so \
-         records could be decoded wrongly; make them readable, unless this registry was imported from the source's"
-    ))
+/// What blocks the start of a mirror whose source's schemas cannot be read. `taken` is the lowest id that has
+/// another meaning here. A registry that is not offered at all is assumed to assign from the first block.
+pub(super) fn incomparable(obstacle: &Obstacle, taken: Option<u32>) -> Option<Finding> {
+    let text = match (obstacle, taken) {
+        (_, Some(id)) => format!(
+            "schema ids from {id} on are taken here, and the source's schemas cannot be read for a comparison, \
+             so records could be decoded wrongly; make them readable, unless this registry was imported from \
+             the source's"
+        ),
+        (Obstacle::Failed(_), None) => {
+            "the source's registry does not respond, so its schema ids cannot be kept free here; repeat the \
+             command when it does"
+                .to_owned()
+        }
+        (Obstacle::Unavailable(_), None) => return None,
+    };
+    Some(Kind::AmbiguousSchemaId.of_mirror(text))
 }
 
 /// Whether a record that the source has now, or gets next, could be decoded wrongly.

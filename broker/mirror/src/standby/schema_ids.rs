@@ -1,7 +1,7 @@
 //! Keeps the schema ids that are assigned here apart from those that the source's records may name.
 
 use tidemark_controller::mirror_facts::FactChange;
-use tidemark_coordinator::registry::{Catalog, id_blocks};
+use tidemark_coordinator::registry::Catalog;
 use tidemark_protocol::{
     Failure,
     messages::{MirrorWaiver, RegistryCall, RegistryResponse},
@@ -20,12 +20,7 @@ pub(crate) async fn prepare(
     mirrors: &Mirrors,
     cluster_id: &str,
     source: &CheckedSchemas,
-    is_new: bool,
 ) -> Result<(), Failure> {
-    if is_new && source.reading == Reading::Failed {
-        let max_id = id_blocks::distant(cluster_id);
-        call(mirrors, RegistryCall::ReserveIds { context: String::new(), max_id }).await?;
-    }
     if source.reading == Reading::Done {
         reserve(mirrors, &source.catalog, true).await.map(drop)
     } else {

@@ -85,10 +85,12 @@ pub(super) async fn copy(round: &mut Round<'_>, memory: &mut Memory) -> Result<(
     };
     if round.mode.stores() {
         keep_ids(round, memory).await?;
-    } else if read.is_err() && round.mirrors.node.image().mirror(round.name).is_none() {
+    } else if let Err(obstacle) = &read
+        && round.mirrors.node.image().mirror(round.name).is_none()
+    {
         memory.here.update(round, Side::Here).await?;
         let taken = memory.here.catalog.first_id_beside(round.origin());
-        round.findings.extend(taken.map(schema_findings::incomparable));
+        round.findings.extend(schema_findings::incomparable(obstacle, taken));
     }
     let Comparison { findings, mut clearance } = if read? {
         Box::pin(follow(round, memory)).await?

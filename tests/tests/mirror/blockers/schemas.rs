@@ -261,14 +261,37 @@ fn a_registry_that_cannot_be_read_keeps_its_ids() -> Result<()> {
             assert_blocked(&used.cli(), "mirror start east", &["cannot be read for a comparison"]);
             cluster::with(config(), |empty| {
                 let new = empty.cli();
-                done(&new, "mirror start east");
+                assert_blocked(
+                    &new,
+                    "mirror start east",
+                    &["does not respond", "--allow-id-overlap"],
+                );
+                done(&new, "mirror start east --allow-id-overlap");
                 let import = format!("schema import http://{}", used.bootstrap()[0]);
                 run(&new, &import).exits(1).says(&["not known to be their registry"]);
-                register(&new, "own-value", "int");
-                let id = done(&new, "schema export").json()["versions"][0]["id"].as_u64();
-                assert!(id > Some(100_000_000), "{id:?} may be one of the source's");
                 Ok(())
             })
         })
+    })
+}
+
+#[test]
+fn a_copy_from_a_promoted_standby_keeps_the_next_ids_apart() -> Result<()> {
+    with_orders(|east, west| {
+        let (old, new) = (east.cli(), west.cli());
+        done(&new, "mirror start east");
+        done(&new, "mirror promote east");
+        for topic in ["people", "places"] {
+            done(&new, &format!("topic create {topic}"));
+        }
+        let copy =
+            |topic| format!("topic copy {topic} {topic} --to-brokers {}", east.bootstrap()[0]);
+        register(&new, "people-value", "string");
+        done(&new, &copy("people"));
+        register(&old, "prices-value", "long");
+        register(&new, "places-value", "int");
+        done(&new, &copy("places"));
+        assert!(done(&old, "schema show places-value").text().contains("int"));
+        Ok(())
     })
 }

@@ -168,7 +168,8 @@ async fn require_free_ids(
         Some(Conflict::Claimed(version)) => (
             version,
             "is kept for records that were mirrored, restored or imported here",
-            "add --allow-id-overlap if this is their schema; otherwise remove `id` and `version`",
+            "if this is their schema, wait until the mirror has copied it, or add --allow-id-overlap; otherwise \
+             remove `id` and `version`",
         ),
     };
     let at = &pinned[&(version.subject.clone(), version.version)].at;

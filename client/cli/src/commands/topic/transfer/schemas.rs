@@ -13,7 +13,7 @@ use tidemark_protocol::{
     Offset,
     messages::{RegistryCall, SchemaKey, SchemaVersion, VersionFilter},
     subject::{
-        claim::{Claim, origin_of},
+        claim::{Claim, block_of, origin_of},
         context_of, topic_of,
         transfer::{self, Renaming, VersionKey},
     },
@@ -215,6 +215,7 @@ pub(in crate::commands::topic) async fn register(
     let contexts = admin.registry(RegistryCall::Contexts).await?.contexts;
     reserve(admin, unreadable_ids, &contexts, origin_of(source_cluster_id)).await?;
     wanted.retain(|entry| !here.contains_key(&entry.key()));
+    stay_apart(admin, &wanted, &contexts, origin_of(source_cluster_id)).await?;
     let has_schema = |Entry { version, .. }: &Entry| {
         let context = context_of(&version.subject);
         here.values()
@@ -265,9 +266,32 @@ fn claimed(SchemaVersion { subject, id, .. }: &SchemaVersion) -> CliError {
          destination cluster, so consumers would decode those wrongly"
     );
     CliError::new(Exit::Conflict, message).with_hint(
-        "if those records share the source's registry, run `tidemark schema import` for it there first; \
-         otherwise encode the records again with `tidemark consume --decode` and `tidemark produce --schema`",
+        "if those records share the source's registry, run `tidemark schema import --allow-id-overlap` for it \
+         there first; otherwise encode the records again with `tidemark consume --decode` and `tidemark produce --schema`",
     )
+}
+
+/// A registry continues after its highest id. If an import would move it into the block from which the source
+/// assigns, this claims that block for the source, and reserves the next one.
+async fn stay_apart(
+    admin: &Admin,
+    wanted: &[Entry],
+    contexts: &[(String, u32)],
+    origin: u64,
+) -> Result<(), CliError> {
+    let versions = wanted.iter().map(|entry| &entry.version);
+    let ids = versions.filter(|it| context_of(&it.subject).is_empty()).map(|it| it.id);
+    let own =
+        contexts.iter().find(|(context, _)| context.is_empty()).map_or(0, |(_, max_id)| *max_id);
+    let Some(max_id) = ids.max().filter(|max_id| block_of(*max_id) > own) else { return Ok(()) };
+    let claim = Claim { origin, max_id }.whole_block();
+    let next = RegistryCall::ReserveIds { context: String::new(), max_id: claim.max_id + 1 };
+    for call in [claim.reservation(), next] {
+        admin.registry(call).await.map_err(|error| {
+            CliError::from(error).context(format!("cannot reserve the schema ids around {max_id}"))
+        })?;
+    }
+    Ok(())
 }
 
 /// Keeps later registrations and the schemas of other clusters from taking these ids.
