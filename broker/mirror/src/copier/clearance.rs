@@ -5,6 +5,8 @@
 //! mirrors keep this invariant, so that state has the record's id or claims it.
 //!
 //! One check thus clears all records below the high watermarks of a response, and a backlog needs no more.
+//!
+//! The exception is [`Passage::Unchecked`], for a registry whose state the source's brokers cannot report.
 
 use std::{sync::Arc, time::Duration};
 
